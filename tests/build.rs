@@ -1,4 +1,4 @@
-//! Says to the tests what this machine lets them do, so that what can not be tested is reported as ignored.
+//! Sets `cfg(can_mount)` if tests can mount file systems, so that tests that cannot run are reported as ignored.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

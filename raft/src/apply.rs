@@ -1,4 +1,4 @@
-//! A group's machine as openraft wants it: applying, writing rows back, snapshots.
+//! Adapts a group's [`Machine`] to openraft: applying entries, checkpoints and snapshots.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::shared::Shared;
 use crate::snapshot::{self, View};
 use crate::types::{Data, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
 
-/// Drives the machine with committed entries.
+/// Applies committed entries to the state machine.
 pub struct Applier {
     group: GroupId,
     kept: Kept,
@@ -29,24 +29,24 @@ pub struct Applier {
     flusher: Flusher,
     options: Options,
     shared: Arc<Shared>,
-    /// What the machine has in it.
+    /// The last entry and membership that the state machine has applied.
     applied: Applied,
-    /// The last entry that stands in written rows.
+    /// The last entry covered by a checkpoint.
     written: Option<LogId>,
-    /// Bytes applied since the last snapshot was asked for.
+    /// Bytes applied since the last snapshot request.
     since_snapshot: u64,
     snapshot: Arc<Mutex<Option<SnapshotMeta>>>,
 }
 
 /// A group's rows at one log index. The entries that they refer to stay readable until it is dropped.
 pub struct Export {
-    /// The index of the first entry that is not in the rows.
+    /// Index of the first entry that the rows do not reflect.
     pub applied: u64,
     pub state: Arc<dyn StateStore>,
     _pin: Pin,
 }
 
-/// What an [`Applier`] is made of.
+/// Arguments of [`Applier::new`].
 pub struct Parts {
     pub group: GroupId,
     pub kept: Kept,
@@ -58,13 +58,13 @@ pub struct Parts {
     pub shared: Arc<Shared>,
 }
 
-/// The row of a group that is not the machine's: what the rows stand on.
+/// Key of the row that holds a group's [`Applied`] state. It is outside the state machine's key range.
 pub fn applied_key(group: GroupId) -> [u8; 5] {
     let [a, b, c, d] = group.0.to_be_bytes();
     [a, b, c, d, 0]
 }
 
-/// What a group's rows stand on; nothing, if there are none.
+/// Reads the last entry and membership of the group's checkpoint. Returns the default if there is no checkpoint.
 pub fn read_applied(state: &dyn StateStore, group: GroupId) -> Result<Applied, StorageError> {
     let Some(row) = state.get(&applied_key(group))? else {
         return Ok(Applied::default());
@@ -94,7 +94,7 @@ impl Applier {
         if let Some(last) = applied.last {
             shared.set_applied_leader(last.leader_id.term, last.leader_id.node_id);
         }
-        // What was found on disk is durable: it is as good as a snapshot.
+        // State found on disk is durable, so it counts as a snapshot.
         let snapshot = applied.last.is_some().then(|| meta(&applied));
         Ok(Applier {
             group,
@@ -112,11 +112,10 @@ impl Applier {
         })
     }
 
-    /// Applies one entry.
     pub fn apply_entry(&mut self, entry: Entry) -> Result<Reply, StorageError> {
         let index = self.applied.last.next_index();
         if entry.log_id.index != index {
-            // A machine that leaves an entry out is another one than its replicas' from then on.
+            // Skipping an entry would make this replica diverge from the others.
             return Err(StorageError::Missing {
                 group: self.group.0,
                 index,
@@ -162,8 +161,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Writes the machine's changed rows, and what they stand on, in one batch. Waits first until the log has on disk
-    /// what they stand on: the store may make rows durable at any time, and rows without their entries would be damage.
+    /// Writes the dirty rows and the applied index in one batch. First waits until the log is durable up to that index: the
+    /// store may flush rows at any time, and rows ahead of the log would look like corruption after a crash.
     pub async fn checkpoint(&mut self) -> Result<(), StorageError> {
         let Some(last) = self.applied.last else {
             return Ok(());
@@ -178,7 +177,7 @@ impl Applier {
             applied_key(self.group),
             codec::encode_applied(&self.applied).to_vec(),
         );
-        // A full disk or a stall of the store holds this group up, and not the others of this thread.
+        // Write on a blocking thread, so that a full disk or a write stall does not block the other groups on this thread.
         let state = self.state.clone();
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
         let written = tokio::task::spawn_blocking(move || state.write(batch)).await;
@@ -188,7 +187,7 @@ impl Applier {
         Ok(())
     }
 
-    /// The state as it is now, to be sent to another replica.
+    /// Takes a point-in-time view of the state, to send to another replica as a snapshot.
     pub async fn view(&mut self) -> Result<View, StorageError> {
         self.checkpoint().await?;
         let (log, state) = (self.log.store(), self.state.clone());
@@ -207,7 +206,7 @@ impl Applier {
         })
     }
 
-    /// Replaces the state by what was received and put aside.
+    /// Replaces the state with the staged snapshot.
     async fn replace(&mut self, last: Option<LogId>) -> Result<(), StorageError> {
         let (log, state) = (self.log.store(), self.state.clone());
         let (group, kept) = (self.group, self.kept);
@@ -222,7 +221,7 @@ impl Applier {
             ));
         }
         self.machine.restored()?;
-        // From here on the machine says what is needed.
+        // The restored state machine now reports which entries are live, so cleaning may resume.
         drop(pin);
         self.log.set_replaced(last);
         if let Some(last) = last {
@@ -237,7 +236,7 @@ impl Applier {
         Ok(())
     }
 
-    /// A checkpoint that is durable.
+    /// Writes a checkpoint and flushes it to disk.
     pub async fn save(&mut self) -> Result<(), StorageError> {
         self.checkpoint().await?;
         match self.kept {
@@ -255,7 +254,7 @@ fn meta(applied: &Applied) -> SnapshotMeta {
 }
 
 impl RaftStateMachine<Types> for Applier {
-    /// Rows that are in the state store are the snapshot; there is nothing else to hand around.
+    /// The rows in the state store are the snapshot, so openraft needs no separate data.
     type SnapshotData = ();
     type SnapshotBuilder = Builder;
 
@@ -275,7 +274,7 @@ impl RaftStateMachine<Types> for Applier {
             self.write_back_if_due()
                 .await
                 .map_err(|error| self.shared.fail(error))?;
-            // Entries are large. Whoever proposes has a turn after each, so that the disk writes the next ones meanwhile.
+            // Entries are large. Yield after each, so that proposers can submit the next ones and the disk does not idle.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -306,7 +305,7 @@ impl RaftStateMachine<Types> for Applier {
     }
 }
 
-/// Makes a checkpoint durable, which makes it a snapshot: the log below it may go.
+/// Flushes a checkpoint to disk. It then counts as a snapshot, and the log before it may be purged.
 pub struct Builder {
     checkpoint: Result<(), StorageError>,
     meta: SnapshotMeta,

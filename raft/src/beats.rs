@@ -1,4 +1,4 @@
-//! Heartbeats to one peer, of all groups together.
+//! Coalesces the heartbeats of all groups to one peer into a single request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use tokio::sync::oneshot;
 
 use crate::wire::{self, Answered, Appended, Ask, Beat};
 
-/// How long a beat waits for those of other groups. Short against the interval of heartbeats.
+/// Time that a heartbeat waits for those of other groups. Small compared with the heartbeat interval.
 const TOGETHER: Duration = Duration::from_millis(20);
 
 type Outcome = Result<Answered<Appended>, CallError>;
 
-/// Collects beats for one peer.
+/// Batches the heartbeats for one peer.
 pub struct Beats {
     peer: NodeId,
     transport: Arc<Transport>,
@@ -34,8 +34,7 @@ impl Beats {
         self.waiting.lock()
     }
 
-    /// Sends a beat with those that come soon, and waits for its answer. With `is_urgent` it goes at once, with all that
-    /// wait.
+    /// Queues a heartbeat for the next batch and waits for its response. `is_urgent` sends the batch immediately.
     pub async fn beat(self: &Arc<Beats>, beat: Beat, timeout: Duration, is_urgent: bool) -> Outcome {
         let (answer, answered) = oneshot::channel();
         let is_first = {
@@ -55,7 +54,7 @@ impl Beats {
         answered.await.unwrap_or(Err(CallError::Lost))
     }
 
-    /// Sends all that wait.
+    /// Sends all queued heartbeats in one request.
     pub fn flush(&self) {
         let waiting = std::mem::take(&mut *self.lock());
         let Some(timeout) = waiting.iter().map(|(_, timeout, _)| *timeout).min() else {
@@ -74,7 +73,7 @@ impl Beats {
             match outcomes {
                 Ok(Ok(Ok(outcomes))) => {
                     for (outcome, answer) in outcomes.into_iter().zip(answers) {
-                        // Whoever asked may have given up.
+                        // The caller may have stopped waiting.
                         let _ = answer.send(Ok(outcome));
                     }
                 }

@@ -1,4 +1,4 @@
-//! Beginning a group: its first voters, and who leads where nobody else can.
+//! Bootstraps a group: sets its initial voters, and elects a sole voter immediately.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use openraft::{BasicNode, LogIdOptionExt};
 use crate::members::Members;
 use crate::types::{NodeId, Raft};
 
-/// Gives a group without a log its first voters, if this node is one of them.
+/// Initializes a group that has no log with `members` as its voters, if this node is among them.
 pub async fn begin(raft: &Raft, members: Members) -> Result<(), String> {
     let is_initialized = raft.is_initialized().await.map_err(|error| error.to_string())?;
-    // A replica that has voted and knows no members yet is no candidate.
+    // A replica that has voted counts as initialized, but cannot campaign until it knows the membership.
     if is_initialized && raft.voter_ids().eq([*raft.node_id()]) {
-        // Nobody else can lead: it need not wait until it has heard nothing for long enough.
+        // A sole voter need not wait for the election timeout.
         let elected = raft.trigger().elect(false).await;
         return elected.map_err(|error| error.to_string());
     }
@@ -25,13 +25,13 @@ pub async fn begin(raft: &Raft, members: Members) -> Result<(), String> {
         .map(|(id, address)| (id, BasicNode::new(address)))
         .collect();
     match raft.initialize(nodes).await {
-        // Another one was faster, and leads already.
+        // `NotAllowed`: another node initialized the group first and has contacted this one.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => Err(error.to_string()),
     }
 }
 
-/// Makes the node the leader, and waits until it has applied all that the log had before and one entry of its own.
+/// Makes this node the leader, and waits until it has applied the existing log and one entry of its own term.
 pub async fn lead(raft: &Raft, node_id: NodeId, next: u64) -> Result<(), String> {
     let initialized = raft.is_initialized().await.map_err(|error| error.to_string())?;
     if !initialized {

@@ -1,8 +1,8 @@
-//! From which entry on a group's log is kept for its other replicas.
+//! The retention floor: the oldest log index that is retained for a group's other replicas.
 //!
-//! Whoever leads knows how far each of them is, and tells the others the floor with its beats. A replica whose next entry is
-//! purged gets a snapshot, so nothing is kept for it until that is under way. Then what follows the snapshot is kept,
-//! as far as the disk allows: else it would need another one when it has installed this one.
+//! The leader computes it from the followers' progress and announces it in heartbeats. A replica whose next entry is already
+//! purged needs a snapshot, so nothing is retained for it until the transfer starts. From then on the log after the snapshot is
+//! retained, as far as disk space allows. Otherwise the replica would need another snapshot right after installing this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,41 +13,41 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::shared::Shared;
 use crate::types::{NodeId, Raft};
 
-/// What a leader knows of other replicas beside how far they are.
+/// Log retention state for a group's followers, in addition to openraft's replication progress.
 #[derive(Debug, Default)]
 pub struct Followers(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The log is not kept for these.
+    /// Followers for which the log is no longer retained.
     let_go: BTreeSet<NodeId>,
-    /// This follower has no space for what its leader keeps.
+    /// Set on a follower that lacks the disk space to honor the leader's floor.
     ignores_leader: bool,
-    /// Those that were sent a snapshot.
+    /// Followers that were sent a snapshot.
     rebuilt: BTreeMap<NodeId, Rebuilt>,
-    /// When one of them last said that it can not answer for its disk.
+    /// The last time a follower reported that it is waiting for its disk.
     waits_for_disk: Option<TokioInstant>,
 }
 
-/// A snapshot that is on its way, or was installed.
+/// A snapshot that is being sent to a follower, or that the follower has installed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Rebuilt {
-    /// The entry that follows it.
+    /// Index of the first entry after the snapshot.
     next: u64,
-    /// Where the log ended when it was installed: what was appended before is not held against the replica.
+    /// End of the log when the installation finished. Earlier entries do not count toward the follower's lag.
     end: u64,
 }
 
-/// On its way: nothing is held against the replica.
+/// Value of `SentSnapshot::end` during the transfer, when no entry counts toward the follower's lag.
 const UNDER_WAY: u64 = u64::MAX;
 
-/// A replica that the log is kept for.
+/// A follower for which the log is retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
     pub id: NodeId,
-    /// The first entry that is kept for it.
+    /// The first index retained for this follower.
     pub next: u64,
-    /// What is kept for it is counted from here.
+    /// The first index that counts toward this follower's lag.
     pub counts_from: u64,
 }
 
@@ -56,8 +56,8 @@ impl Follower {
         self.counts_from == UNDER_WAY
     }
 
-    /// `None`: nothing is kept for it. `matched` is the entry that it will get next, as far as anything was heard of it; `first`
-    /// is where the log begins.
+    /// Returns `None` if the entries that the follower needs are already purged. `matched` is its next index, if known, and
+    /// `first` is the start of the log.
     fn new(id: NodeId, matched: Option<u64>, first: u64, rebuilt: Rebuilt) -> Option<Follower> {
         let next = matched.unwrap_or(first).max(rebuilt.next);
         let counts_from = next.max(rebuilt.end);
@@ -74,7 +74,7 @@ impl Followers {
         self.0.lock()
     }
 
-    /// From now on the log is kept for all but these.
+    /// Replaces the set of followers for which the log is not retained.
     pub fn let_go(&self, ids: BTreeSet<NodeId>) {
         self.lock().let_go = ids;
     }
@@ -83,18 +83,18 @@ impl Followers {
         self.lock().ignores_leader = ignores;
     }
 
-    /// One of them hears this node, and can not answer for its disk.
+    /// Records that a follower received a heartbeat but could not process it in time, because it is waiting for its disk.
     pub fn note_disk(&self) {
         self.lock().waits_for_disk = Some(TokioInstant::now());
     }
 
-    /// When one of them last did.
+    /// Returns the time of the last [`record_disk_wait`](Self::record_disk_wait).
     pub fn waits_for_disk(&self) -> Option<TokioInstant> {
         self.lock().waits_for_disk
     }
 
-    /// A snapshot is sent that ends before the entry `next`: what follows it is kept until the replica has it, or this is
-    /// dropped before it was installed.
+    /// Records the start of a snapshot transfer, and retains the log from index `next` until the follower catches up. Dropping
+    /// the guard before the installation finishes cancels the retention.
     pub fn rebuild(&self, id: NodeId, next: u64) -> Rebuilding<'_> {
         let end = UNDER_WAY;
         self.lock().rebuilt.insert(id, Rebuilt { next, end });
@@ -102,7 +102,7 @@ impl Followers {
     }
 }
 
-/// A snapshot that is on its way to a replica.
+/// Guard for a snapshot transfer in progress.
 #[must_use = "it ends when it is dropped"]
 pub struct Rebuilding<'a> {
     followers: &'a Followers,
@@ -110,7 +110,7 @@ pub struct Rebuilding<'a> {
 }
 
 impl Rebuilding<'_> {
-    /// The replica has installed it; the log ends before the entry `end` by now.
+    /// Records that the follower has installed the snapshot. `end` is the leader's current next log index.
     pub fn installed(self, end: u64) {
         if let Some(rebuilt) = self.followers.lock().rebuilt.get_mut(&self.id) {
             rebuilt.end = end;
@@ -131,7 +131,7 @@ impl Drop for Rebuilding<'_> {
     }
 }
 
-/// The replicas that the log is kept for, also those that are let go; `None`: this node does not lead.
+/// Returns the followers that can catch up from the log, including abandoned ones. `None` if this node is not the leader.
 pub fn followers(raft: &Raft, shared: &Shared) -> Option<Vec<Follower>> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -147,10 +147,10 @@ pub fn followers(raft: &Raft, shared: &Shared) -> Option<Vec<Follower>> {
     Some(followers.collect())
 }
 
-/// The first entry that is kept for another replica, as far as this node knows. The log is not purged beyond it.
+/// Returns the first index retained for other replicas, as far as this node knows. Purging stops there.
 pub fn floor(raft: &Raft, shared: &Shared) -> u64 {
     let Some(followers) = followers(raft, shared) else {
-        // The leader says it, with its heartbeats.
+        // A follower uses the floor from the leader's heartbeats.
         return if shared.followers.lock().ignores_leader {
             u64::MAX
         } else {
@@ -181,9 +181,9 @@ mod tests {
         let followers = Followers::default();
         assert_eq!(kept(Some(70), 50, &followers), Some((70, 70)));
         assert_eq!(kept(Some(50), 50, &followers), Some((50, 50)));
-        // It was not heard of yet: it may have all.
+        // A follower that has not responded yet may be up to date.
         assert_eq!(kept(None, 50, &followers), Some((50, 50)));
-        // It needs a snapshot whatever is kept.
+        // The follower's next entry is purged, so it needs a snapshot regardless.
         assert_eq!(kept(Some(49), 50, &followers), None);
     }
 
@@ -195,11 +195,11 @@ mod tests {
             assert_eq!(kept(matched, 55, &followers), Some((60, UNDER_WAY)));
         }
         rebuilding.installed(200);
-        // That it has it is known a moment later.
+        // The matched index is updated only some time after the installation.
         assert_eq!(kept(Some(10), 55, &followers), Some((60, 200)));
         assert_eq!(kept(Some(120), 60, &followers), Some((120, 200)));
         assert_eq!(kept(Some(230), 60, &followers), Some((230, 230)));
-        // It fell behind again.
+        // The follower falls behind the start of the log again.
         assert_eq!(kept(Some(230), 240, &followers), None);
     }
 

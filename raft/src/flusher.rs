@@ -1,4 +1,4 @@
-//! Making rows durable, off the runtime.
+//! Flushes the state store on a blocking thread.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use mainstem_storage::{StateStore, StorageError};
 
 use crate::rounds::Rounds;
 
-/// Flushes the state store; whoever asks while it flushes shares the next flush.
+/// Flushes the state store. Callers that arrive during a flush share the next one.
 #[derive(Clone)]
 pub struct Flusher {
     state: Arc<dyn StateStore>,
@@ -21,7 +21,7 @@ impl Flusher {
         }
     }
 
-    /// All that was written before is durable when this returns.
+    /// Returns once all earlier writes are durable.
     pub async fn flush(&self) -> Result<(), StorageError> {
         let not_ended = || Err(StorageError::Io("flush task failed".into()));
         let state = self.state.clone();

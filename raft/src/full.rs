@@ -55,17 +55,17 @@ impl FullPeers {
         }
     }
 
-    /// What a full peer can still take without touching its reserve; `None` if it is not full.
+    /// Returns the bytes that a full peer can still write without using its reserve, or `None` if it is not full.
     pub fn spare_bytes(&self, peer: NodeId) -> Option<u64> {
         self.lock().get(&peer).map(|(_, bytes)| *bytes)
     }
 }
 
 impl Member {
-    /// Whether to refuse an append of the entries from `first` on, which brings the data that waits for the disk to `bytes`.
+    /// Whether to defer an append that starts at index `first` and would raise the received but unwritten data to `bytes`.
     ///
-    /// A whole window may have been sent before the leader knew that space is short. Refusing a request voids those behind it, and
-    /// has the leader decide again. If it sends the same entries again, they are needed, and accepted.
+    /// The leader may have sent a whole window before it learned that space is short. Refusing a request voids those after it
+    /// and makes the leader reconsider. If it resends the same entries, they are needed, so they are accepted.
     pub fn defers(&self, group: GroupId, first: u64, bytes: u64) -> bool {
         let (log, deferred) = (self.log.store(), self.shared.deferred.load(Ordering::Relaxed));
         let defers = bytes > log.room().spare_bytes.max(SMALL_BYTES)
@@ -77,7 +77,8 @@ impl Member {
         defers
     }
 
-    /// A snapshot of the entries below `next`, sent by `leader`, did not fit. Marks this replica to be discarded if that makes room.
+    /// Called when `leader`'s snapshot of the entries below `next` did not fit on disk. Marks this replica to be discarded, if
+    /// that frees enough space.
     pub fn make_room_for_snapshot(&self, group: GroupId, leader: NodeId, next: u64) {
         let log = self.log.store();
         let end = log.bounds(group).next;
@@ -105,7 +106,7 @@ impl Network {
         !self.transport.peers().iter().any(|peer| is_older(peer.id))
     }
 
-    /// Tells a peer the size of the snapshot that follows.
+    /// Sends a peer the size of the snapshot that follows.
     pub fn announce_snapshot(&self, peer: NodeId, group: GroupId, bytes: u64) {
         if self.knows_format() {
             let mut notice = versioned(16);
@@ -125,7 +126,7 @@ impl Network {
         }
     }
 
-    /// Tells all peers if this node's disk is full.
+    /// Sends a disk-full notice to all peers if this node's disk is full.
     pub fn announce_if_full(&self, log: &dyn LogStore) {
         if !matches!(log.is_full(), Some(StorageError::Full { .. })) {
             return;

@@ -1,4 +1,4 @@
-//! A running group.
+//! The handle of a running Raft group: proposals, reads, snapshots and shutdown.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -32,12 +32,12 @@ use crate::shared::Shared;
 use crate::snapshot::Incoming;
 use crate::types::{Data, NodeId, Raft, Types};
 
-/// How long a snapshot may take before it is asked for again.
+/// Time to wait for a snapshot or purge before triggering it again.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_millis(500);
-/// How long a proposal waits for its outcome after its leader is none any more: the next leader may commit it.
+/// Time that a proposal keeps waiting for its outcome after this node loses leadership. The next leader may still commit it.
 const OUTCOME_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How far a group is. Each number is the index of the next entry.
+/// A group's progress. Each index is exclusive: one past the last stored, committed or applied entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupMetrics {
     pub last_index: u64,
@@ -47,32 +47,32 @@ pub struct GroupMetrics {
     pub is_stalled: bool,
 }
 
-/// A group that this node is part of.
+/// This node's replica of a Raft group.
 pub struct Group {
     id: GroupId,
-    /// `None`: the store is read-only.
+    /// `None` if the store is read-only.
     running: Option<Running>,
     role: watch::Receiver<Role>,
     log: Arc<dyn LogStore>,
     shared: Arc<Shared>,
 }
 
-/// What a group has that takes part.
+/// The parts of a group that exist only while it participates in Raft.
 struct Running {
     raft: Raft,
     reads: Arc<Reads>,
     incoming: Arc<Incoming>,
     network: GroupNetwork,
-    /// It has no other replicas, and needs nobody to lead.
+    /// The group was started standalone, so leadership and reads need no quorum.
     is_alone: bool,
 }
 
-/// A proposal on its way into openraft's queue.
+/// A proposal that is being submitted to openraft's queue.
 type Sending = Begun<Result<(), Fatal<Types>>>;
 type Answer = oneshot::Receiver<ClientWriteResult<Types>>;
 
 impl Group {
-    /// A group of a read-only store: it has applied what there is, and that is all.
+    /// Creates a group on a read-only store. It has replayed its log and accepts no proposals.
     pub(crate) fn read_only(id: GroupId, log: Arc<dyn LogStore>, shared: Arc<Shared>) -> Group {
         Group {
             id,
@@ -116,7 +116,8 @@ impl Group {
         }
     }
 
-    /// Who tells this replica what it forgot, if it is one of a memory group. What is not said holds as it was at the start.
+    /// Updates the peers from which an in-memory replica recovers its state after a restart. Until the first call, those passed
+    /// to `join` apply.
     pub fn set_circle(&self, circle: Circle) {
         let network = self
             .running
@@ -127,8 +128,8 @@ impl Group {
         }
     }
 
-    /// A replica of a memory group that started again knows that there was something, and no replica has anything: it is to be
-    /// given up, and opened anew.
+    /// Whether this restarted in-memory replica knows that the group had data, but no replica has any left. The caller should
+    /// then remove the replica and reopen it.
     pub fn is_lost(&self) -> bool {
         let network = self
             .running
@@ -138,8 +139,9 @@ impl Group {
         member.is_some_and(|member| member.recall.is_lost())
     }
 
-    /// This replica should be [discarded](crate::Groups::discard) to make room for a snapshot. A quorum without it has committed
-    /// entries beyond its log, so that quorum has everything that it has. Ask again after the shutdown: it may have caught up.
+    /// Whether this replica should be [discarded](crate::Groups::discard) to free space for a snapshot. That is safe because a
+    /// quorum without it has committed entries beyond its log, and so holds all of its data. Check again after shutting it down:
+    /// it may have caught up.
     pub fn is_superseded(&self) -> bool {
         self.log.bounds(self.id).next < self.shared.superseded_by.load(Ordering::Relaxed)
     }
@@ -157,7 +159,7 @@ impl Group {
             && self.lag().get(&id).copied().flatten().is_some_and(is_current)
     }
 
-    /// What others reach this group by.
+    /// Returns the handle through which peers' requests reach this group.
     pub(crate) fn as_member(&self, log: &GroupLog, recall: &Arc<Recall>) -> Option<Member> {
         self.running.as_ref().map(|running| Member {
             raft: running.raft.clone(),
@@ -177,7 +179,7 @@ impl Group {
         self.running.as_ref().map(|running| &running.raft)
     }
 
-    /// Waits until all below an index is applied, or the group can not go on.
+    /// Waits until all entries below `next` are applied, or the group stops.
     pub(crate) async fn applied(&self, next: u64) {
         let Some((raft, last)) = self.raft().zip(next.checked_sub(1)) else {
             return;
@@ -197,17 +199,17 @@ impl Group {
         self.id
     }
 
-    /// What this replica is, now and whenever it changes.
+    /// Subscribes to this replica's role.
     pub fn role(&self) -> watch::Receiver<Role> {
         self.role.clone()
     }
 
-    /// Who leads, as far as this node knows.
+    /// The current leader, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
         self.raft()?.metrics().borrow_watched().current_leader
     }
 
-    /// Waits until this replica has applied all that was acknowledged, by whichever node, before the call.
+    /// Waits until this replica has applied every entry that any node acknowledged before the call.
     #[crate::boxed]
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         let running = self.running.as_ref().ok_or(ReadError::Stopped)?;
@@ -215,18 +217,17 @@ impl Group {
             return Err(ReadError::Stopped);
         }
         if running.is_alone {
-            // What it acknowledged it has applied.
+            // A standalone group applies each entry before acknowledging it.
             return Ok(());
         }
         running.reads.barrier().await
     }
 
-    /// Proposes an entry, and waits for what applying it says. Many may be under way; they are appended in the order of
-    /// the calls. The entry is handed over when this is called, not when the future is first polled, and dropping the
-    /// future does not take it back.
+    /// Proposes an entry and waits for the state machine's reply. Concurrent proposals are appended in call order. The entry is
+    /// submitted by the call, not by the first poll, and dropping the future does not cancel it.
     ///
-    /// Data with [`ROOM`](crate::ROOM) bytes of spare capacity, which nobody else holds, is not copied. Callers batch:
-    /// what an entry costs is more than what its bytes cost.
+    /// Unshared data with [`TRAILER_BYTES`](crate::TRAILER_BYTES) of spare capacity is not copied. Callers should batch, because
+    /// the fixed cost per entry outweighs the cost per byte.
     pub fn propose(&self, data: Bytes) -> impl Future<Output = Result<Reply, ProposeError>> + Send + use<> {
         let handed_over = self.hand_over(data);
         let is_alone = self.running.as_ref().is_none_or(|running| running.is_alone);
@@ -269,8 +270,8 @@ impl Group {
         }
     }
 
-    /// Why nothing should be proposed that makes the store larger; `None`: there is room. Such a proposal is not refused:
-    /// whoever removes something needs some room, too.
+    /// Returns the reason to hold back proposals that grow the store, or `None` if there is space. The group itself refuses no
+    /// proposal for this reason, because deletions need log entries too.
     pub fn is_full(&self) -> Option<StorageError> {
         self.log.is_full().or_else(|| {
             let running = self.running.as_ref()?;
@@ -284,8 +285,8 @@ impl Group {
         })
     }
 
-    /// Whether this node leads the group, as far as it knows: it may have lost the lead a moment ago. A replica leads
-    /// when it has applied all that earlier leaders committed, and while a majority answers it.
+    /// Whether this node is the leader; the result may already be stale. A leader counts only once it has applied everything
+    /// that earlier leaders committed, and while a quorum responds to it.
     pub fn is_leader(&self) -> bool {
         let leads = self.running.as_ref().is_some_and(|running| {
             running.raft.is_leader() && (running.is_alone || role::look(&running.raft, &self.shared).0.leads)
@@ -293,23 +294,23 @@ impl Group {
         leads && self.failure().is_none()
     }
 
-    /// Nothing is written, and this replica keeps no time meanwhile.
+    /// Whether the group is idle and this replica's timers are stopped.
     pub fn rests(&self) -> bool {
         self.shared.rest.is_on()
     }
 
-    /// Why the group has stopped; `None`: it has not, or it was shut down.
+    /// The fatal error that stopped the group. `None` if it is running or was shut down normally.
     pub fn failure(&self) -> Option<&StorageError> {
         self.shared.failure()
     }
 
-    /// Writes the machine's changed rows to the state store. They are durable after the store's next flush.
+    /// Writes the state machine's dirty rows to the state store. They are durable after the store's next flush.
     #[crate::boxed]
     pub async fn checkpoint(&self) -> Result<(), StorageError> {
         self.with_applier(|applier| Box::pin(applier.checkpoint())).await
     }
 
-    /// What this replica has applied, for a backup. It copies nothing.
+    /// Captures this replica's applied state for a backup, without copying it.
     #[crate::boxed]
     pub async fn export(&self) -> Result<Export, StorageError> {
         let (send, exported) = oneshot::channel();
@@ -320,7 +321,7 @@ impl Group {
         exported.await.map_err(|_| self.stopped())
     }
 
-    /// Makes all that is applied durable in the state store, and purges what of it all replicas have from the log.
+    /// Makes the applied state durable, then purges the log up to it or to the retention floor, whichever is lower.
     #[crate::boxed]
     pub async fn snapshot(&self) -> Result<(), StorageError> {
         let Some(raft) = self.raft() else { return Ok(()) };
@@ -343,7 +344,7 @@ impl Group {
             let purged = wait.metrics(|now| now.purged.next_index() > last, "the log is purged");
             match purged.await {
                 Ok(_) => return Ok(()),
-                // What is on its way to another replica is purged when it has arrived.
+                // The floor has dropped: another replica still needs these entries, so they are purged later.
                 Err(WaitError::Timeout(..)) if floor() <= last => return Ok(()),
                 Err(WaitError::Timeout(..)) => {}
                 Err(WaitError::ShuttingDown) => return Err(self.stopped()),
@@ -351,7 +352,7 @@ impl Group {
         }
     }
 
-    /// Makes all that is applied durable, and ends the group. Proposals after this are refused.
+    /// Makes the applied state durable and stops the group. Later proposals are refused.
     #[crate::boxed]
     pub async fn shutdown(&self) {
         let Some(running) = &self.running else { return };
@@ -393,18 +394,18 @@ impl Group {
 
 type Working<'a> = Pin<Box<dyn Future<Output = Result<(), StorageError>> + Send + 'a>>;
 
-/// Ends some time after this node leads no more: nobody here learns then what became of a proposal.
+/// Completes `OUTCOME_TIMEOUT` after this node loses leadership, when a pending proposal's outcome is declared unknown.
 async fn given_up(mut role: watch::Receiver<Role>) {
     let term = role.borrow().term;
-    // An error: the group has ended.
+    // An error means that the group has stopped.
     let _ = role.wait_for(|role| !role.leads || role.term != term).await;
     tokio::time::sleep(OUTCOME_PATIENCE).await;
 }
 
-/// Builds a snapshot of all below an index, which is applied, unless there is one. `false`: the group has ended.
+/// Ensures that a snapshot covers all entries below `applied`. Returns `false` if the group has stopped.
 async fn cover(raft: &Raft, applied: u64) -> bool {
     loop {
-        // One snapshot is built at a time, and what is asked for meanwhile is forgotten: it is asked for again.
+        // Openraft ignores this trigger while it is building a snapshot, so retry until one covers `applied`.
         if raft.trigger().snapshot().await.is_err() {
             return false;
         }
@@ -421,7 +422,7 @@ async fn cover(raft: &Raft, applied: u64) -> bool {
     }
 }
 
-/// Takes snapshots when they are due, and purges what they cover, until the group ends.
+/// Builds snapshots when they are due and purges the log that they cover, until the group stops.
 async fn keep(raft: Raft, shared: Arc<Shared>) {
     loop {
         shared.snapshot_due.notified().await;

@@ -28,34 +28,33 @@ use crate::shared::Shared;
 use crate::snapshot::{self, Incoming, Pace};
 use crate::types::{NodeId, Raft, Types};
 
-/// A leader shows that it is there at the first tick of its clock after this, in milliseconds: every other one.
+/// Heartbeat interval in milliseconds. The heartbeat goes out on the first tick after it, which is every second tick.
 const HEARTBEAT_MS: u64 = 110;
-/// Not sooner than this after entries that showed it.
+/// Minimum delay between an append, which also serves as a heartbeat, and the next heartbeat.
 const HEARTBEAT_GAP_MS: u64 = 100;
-/// A follower that hears nothing waits for the longer of them, and then for a time between them, before it asks for votes.
+/// Minimum and maximum election timeout. A follower campaigns after the leader lease (the maximum) plus a random time in this
+/// range without contact.
 const ELECTION_MS: (u64, u64) = (500, 700);
-/// Entries that openraft hands to the log, or sends to a follower, at once. Their bytes have a bound of their own.
+/// Maximum entries per log append or replication request. Their total size is limited separately.
 const ENTRIES_AT_ONCE: u64 = 512;
 
-/// How groups behave.
+/// Settings shared by all groups of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// This node's number. It stands in every group's membership: a node keeps it for as long as its data.
+    /// This node's ID. It is recorded in every group's membership, so it must not change while the node keeps its data.
     pub node_id: u64,
-    /// Changed rows are written back when there are about this many bytes of them.
+    /// Approximate size of the dirty rows that triggers a checkpoint.
     pub dirty_bytes: usize,
-    /// The log is purged when this many bytes of it were applied since the last time. It is about what a restart
-    /// applies again.
+    /// Applied bytes between snapshots, each of which purges the log. This is roughly the most that a restart replays.
     pub snapshot_bytes: u64,
-    /// All snapshots together that this node sends to others take no more than this many bytes a second; 0: no bound.
+    /// Combined rate limit of this node's outgoing snapshots; 0 means unlimited.
     pub snapshot_send_bytes_per_s: u64,
-    /// Of all groups together, about this much of the log is kept at most for nothing but replicas that lag. Where it is
-    /// more, those for which most is kept get a snapshot instead. What is live does not count: it is kept in any case.
-    /// 0: no bound.
+    /// Approximate limit, over all groups, on log bytes retained only for lagging replicas; 0 means unlimited. Above it, the
+    /// replicas that lag most get a snapshot instead. Live data does not count, because it is retained anyway.
     pub max_lag_bytes: u64,
-    /// A group in which nothing was written for this long keeps no time, until something is.
+    /// Time without writes after which a group stops its timers, until the next write.
     pub rest_after: Duration,
-    /// What follows from chance, such as who stands for election first, follows from this and `node_id`. `None`: nobody knows.
+    /// Seeds random choices such as election timeouts, together with `node_id`. `None` uses a random seed.
     pub seed: Option<u64>,
 }
 
@@ -79,13 +78,13 @@ pub struct Groups {
     pub(crate) state: Arc<dyn StateStore>,
     flusher: Flusher,
     options: Options,
-    /// `None`: this node is alone.
+    /// `None` on a standalone node.
     pub(crate) network: Option<Arc<Network>>,
 }
 
 impl Groups {
-    /// With a transport, groups may have replicas on other nodes: it is served with what these say, so this must come
-    /// before it listens. Its node id must be that of the options.
+    /// Groups can have replicas on other nodes only if `transport` is given. This registers its Raft handlers, so call it before
+    /// the transport listens. The transport's node ID must equal `options.node_id`.
     pub fn new(
         log: Arc<dyn LogStore>,
         state: Arc<dyn StateStore>,
@@ -109,8 +108,8 @@ impl Groups {
         }))
     }
 
-    /// Opens the group's log, and ends the installation of a snapshot that a crash interrupted. A memory group starts empty: rows that were left of it are removed. So a group's
-    /// machine must be opened after this.
+    /// Opens the group's log and completes any snapshot installation or removal that a crash interrupted. An in-memory group
+    /// starts empty, so its leftover rows are deleted. Open the group's state machine only after this call.
     pub fn open(self: &Arc<Groups>, id: GroupId, kept: Kept) -> Result<Opening, StartError> {
         self.log.open_group(id, kept)?;
         let mut pins = vec![self.log.pin(id)?];
@@ -131,7 +130,7 @@ impl Groups {
         })
     }
 
-    /// [`open`](Groups::open) and [`Opening::start`] in one, for a machine that reads nothing when it is made.
+    /// Combines [`open`](Groups::open) and [`PendingGroup::start`], for a state machine that reads no rows when it is created.
     pub async fn start(
         self: &Arc<Groups>,
         id: GroupId,
@@ -146,20 +145,20 @@ impl Groups {
     }
 }
 
-/// A group whose log is open, and which has no machine yet.
+/// A group whose log is open but which has no state machine yet.
 pub struct Opening {
     groups: Arc<Groups>,
     id: GroupId,
     kept: Kept,
-    /// Until there is a machine, and with it somebody who says what is needed of the log, cleaning leaves it alone.
+    /// Blocks cleaning until the state machine exists and can report which entries are live.
     _pins: Vec<Pin>,
 }
 
 impl Opening {
-    /// Starts a group that has no other replicas: the first time with this node as its only voter. Returns when this node
-    /// leads it, and all that was ever committed is applied.
+    /// Starts a standalone group, with this node as its only voter. Returns once this node is the leader and has applied all
+    /// committed entries.
     ///
-    /// In a read-only store, the group applies what its log has and takes no proposals.
+    /// On a read-only store, the group replays its log and accepts no proposals.
     #[crate::boxed]
     pub async fn start(self, machine: Arc<dyn Machine>) -> Result<Arc<Group>, StartError> {
         let prepared = self.prepare(machine)?;
@@ -176,14 +175,14 @@ impl Opening {
         Ok(group)
     }
 
-    /// Starts a replica of a group. If its log is empty and the circle's founders name this node, they are the group's first
-    /// voters: each of them must be started with the same. Else it waits for a leader that knows it. Returns when what this node
-    /// knows to be committed is applied, whether there is a leader or not.
+    /// Starts one replica of a group. If its log is empty and `peers.initial_voters` includes this node, it bootstraps the group
+    /// with these voters, which must all be started with the same list. Otherwise it waits for a leader to contact it. Returns
+    /// once the entries known to be committed are applied, even without a leader.
     ///
-    /// In a read-only store it takes no part, and applies what its log has.
+    /// On a read-only store, the replica replays its log and does not participate.
     ///
-    /// A replica of a memory group that starts again takes part only when the members have told it what it forgot; if all of
-    /// them have forgotten it, they begin anew.
+    /// A restarted in-memory replica participates only after recovering its state from its peers. If they have all lost their
+    /// state too, the group restarts empty.
     pub async fn join(
         self,
         machine: Arc<dyn Machine>,
@@ -199,7 +198,7 @@ impl Opening {
         let (id, committed) = (prepared.id, prepared.log.committed());
         let (network, log) = (prepared.groups.network.clone(), prepared.log.clone());
         let own = prepared.groups.options.node_id;
-        // A memory group of this node alone has nobody to ask.
+        // An in-memory group without other members has no peers to recover from.
         let is_blank = kept == Kept::Memory
             && recall::has_begun(&*prepared.groups.state, id)?
             && circle.asked.iter().flatten().any(|member| *member != own);
@@ -262,14 +261,14 @@ impl Opening {
     }
 }
 
-/// A group that has read its log's notes and its rows.
+/// A group whose Raft metadata and applied state have been loaded.
 struct Prepared {
     groups: Arc<Groups>,
     id: GroupId,
     shared: Arc<Shared>,
     log: GroupLog,
     applier: Applier,
-    /// The index behind the log's last entry.
+    /// One past the index of the last log entry.
     next: u64,
 }
 
@@ -278,7 +277,8 @@ impl Prepared {
         self.groups.is_read_only()
     }
 
-    /// Rows and commits stand on entries that were durable. If the log does not have them, it lost its end.
+    /// Fails if the applied or committed index is beyond the log. Both refer only to durable entries, so the log must have been
+    /// truncated.
     fn check_whole(&self) -> Result<(), StartError> {
         let needed = self.applier.applied().max(self.log.committed()).next_index();
         if needed > self.next {
@@ -292,7 +292,7 @@ impl Prepared {
         Ok(())
     }
 
-    /// Applies what can be read, up to the first entry that can not, for reading alone.
+    /// Applies the log up to the first unreadable entry, and returns a read-only group.
     async fn replay(mut self) -> Result<Arc<Group>, StartError> {
         let next = self.groups.log.bounds(self.id).next;
         for entry in self.log.entries(self.applier.applied().next_index()..next) {
@@ -337,8 +337,8 @@ impl Prepared {
     }
 }
 
-/// An async function is compiled by whichever crate awaits it. This one is none, so that openraft is compiled here, once, and not
-/// with every program that opens a group.
+/// Returns a boxed future because an `async fn` is compiled in every crate that awaits it. This way openraft is compiled only
+/// once, here.
 fn start_raft(
     node_id: NodeId,
     config: Arc<Config>,
@@ -349,15 +349,15 @@ fn start_raft(
     Box::pin(Raft::new(node_id, config, network, log, applier))
 }
 
-/// Ends the group if it did not start.
+/// Shuts Raft down and returns the error if `started` is a failure.
 async fn finish(id: GroupId, raft: &Raft, started: Result<(), String>) -> Result<(), StartError> {
     let Err(what) = started else { return Ok(()) };
-    // It did not start; there is nothing to add to that.
+    // The start error is the one to report.
     let _ = raft.shutdown().await;
     Err(StartError::Raft { group: id.0, what })
 }
 
-/// The log is purged only where durable rows have it. Rows that end before that are older ones.
+/// Fails if the applied state ends before the log begins. The log is purged only up to durable state, so such state is stale.
 fn check_joined(id: GroupId, applier: &Applier, first: u64) -> Result<(), StartError> {
     let applied = applier.applied().next_index();
     if applied < first {
@@ -373,7 +373,7 @@ fn check_joined(id: GroupId, applier: &Applier, first: u64) -> Result<(), StartE
 fn config(id: GroupId, is_alone: bool, elects: bool) -> Result<Arc<Config>, String> {
     let config = Config {
         cluster_name: format!("group-{}", id.0),
-        // One voter needs no clock: it has nobody to hear from and nobody to hold off.
+        // A sole voter needs no timers: there are no heartbeats or competing candidates.
         enable_tick: !is_alone,
         enable_heartbeat: !is_alone,
         enable_elect: elects,
@@ -385,13 +385,13 @@ fn config(id: GroupId, is_alone: bool, elects: bool) -> Result<Arc<Config>, Stri
         max_payload_entries: ENTRIES_AT_ONCE,
         max_append_entries: Some(ENTRIES_AT_ONCE),
         snapshot_policy: SnapshotPolicy::Never,
-        // A snapshot alone purges nothing: what other replicas lack stays.
+        // Never purge automatically after a snapshot: lagging replicas may need the entries.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A leader that starts again may have lost the end of its log: in its old term it would put other entries where
-        // the others have those, under the same ids.
+        // A restarted leader may have lost the end of its log. If it resumed its old term, it could reuse log IDs that followers
+        // already hold with different entries.
         enable_leader_restore: Some(false),
-        // A leader must not end itself because a follower forgot something, as a memory group does when its process ends,
-        // and a disk that lied: it sends all again. Whether such a node may vote is not the leader's to say.
+        // A follower's log can shrink, when an in-memory replica restarts or a disk loses synced writes. The leader must then
+        // resend the entries instead of panicking. Whether that follower may vote is decided on the follower.
         allow_log_reversion: Some(true),
         ..Config::default()
     };

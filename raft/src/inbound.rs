@@ -1,4 +1,4 @@
-//! What other replicas say.
+//! Handlers for Raft requests from peers.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -23,10 +23,10 @@ use crate::snapshot::{Incoming, Snapshots};
 use crate::types::{Raft, Types};
 use crate::wire::{self, Answered, Append, Appended, Ask, Beat, Part, Refusal};
 
-/// How long one group's answer to a beat is waited for before the others are sent.
+/// Maximum wait for one group's heartbeat response, so that it cannot hold up the other responses in the batch.
 const BEAT_PATIENCE: Duration = Duration::from_millis(200);
 
-/// A running group as others reach it.
+/// The handle through which peers' requests reach this node's replica of a group.
 #[derive(Clone)]
 pub struct Member {
     pub raft: Raft,
@@ -38,13 +38,13 @@ pub struct Member {
 }
 
 impl Member {
-    /// Takes a place in the group's queue now.
+    /// Enqueues an append with openraft immediately, which preserves the order of requests.
     fn append(&self, append: Append) -> Begun<Answered<Appended>> {
         let raft = self.raft.clone();
         let has_entries = !append.entries.is_empty();
         let begun = begin(async move { raft.append_entries(append).await.map_err(stopped) });
         if has_entries {
-            // Behind the entries: time that stood still must not count against the leader.
+            // Resume timers only after enqueuing the entries. Otherwise the quiescent period could trigger an election timeout.
             self.shared.rest.end(&self.raft);
         }
         begun
@@ -77,7 +77,8 @@ where
     Refusal::Stopped
 }
 
-/// Serves the groups of a network: entries, what must not wait behind them, and what is too large to go with them.
+/// Registers the handlers for appends, control requests and snapshots. Each has its own stream, so that they do not block each
+/// other.
 pub fn serve(transport: &Transport, network: &Arc<Network>) {
     let entries = Entries(Arc::downgrade(network));
     transport.serve(Service::Append, Arc::new(entries));
@@ -87,7 +88,7 @@ pub fn serve(transport: &Transport, network: &Arc<Network>) {
     transport.serve(Service::Snapshot, Arc::new(snapshots));
 }
 
-/// Takes entries.
+/// Handles AppendEntries requests.
 struct Entries(Weak<Network>);
 
 impl Handler for Entries {
@@ -132,7 +133,7 @@ impl Handler for Entries {
     }
 }
 
-/// Takes what must not wait behind entries.
+/// Handles heartbeats, votes and other requests that must not queue behind appends.
 struct Asks(Weak<Network>);
 
 impl Handler for Asks {
@@ -209,8 +210,8 @@ fn answer_vote(network: &Network, group: GroupId, request: VoteRequest<Types>, i
     });
 }
 
-/// Who is given a replica again may have acknowledged what it does not know: it votes when it has a log. Who founds the group
-/// never had one, and a memory group's replica knows what it may do.
+/// A replica that was removed and added again may have forgotten acknowledgements, so it votes only once it has a log. Exempt
+/// are initial voters, which never had a log, and rejoining in-memory replicas, whose votes `Rejoin` restricts.
 fn may_vote_by_log(member: &Member) -> bool {
     if !member.log.is_new() || !member.recall.may_lead() {
         return true;

@@ -1,11 +1,11 @@
-//! A bound on what the log keeps for replicas that lag.
+//! Limits the log that is retained for lagging replicas.
 //!
-//! What is applied and dead could be cleaned away, if no replica needed it as a part of the log. Each node looks at how much
-//! that is, of all its groups together, since they share one disk. Beyond the bound it gives up those for which most is kept:
-//! they get a snapshot. All nodes decide alike, and of each group its leader's word counts.
+//! Applied, dead entries could be cleaned if no replica still needed them. Each node sums their size over all its groups, which
+//! share one disk. Above the limit, it abandons the replicas that retain the most, which then need a snapshot. All nodes use the
+//! same rule, and each leader's decision applies to its group.
 //!
-//! There are two bounds: the configured one, and a share of the free space. Disks differ, so a follower applies the second to its
-//! own log whatever its leader keeps.
+//! There are two limits: the configured one, and a share of the free space. Disks differ, so a follower applies the second to
+//! its own log regardless of the leader's floor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,7 +24,7 @@ use crate::stall::Stalls;
 use crate::types::NodeId;
 use crate::wire::Beat;
 
-/// Time between two looks. A leader that is new has heard of all that are well by the second one.
+/// Interval between checks. A new leader has heard from all healthy followers by its second check.
 const LOOK: Duration = Duration::from_secs(1);
 /// The interval while the log grows and free space is low.
 const QUICK_LOOK: Duration = Duration::from_millis(200);
@@ -34,19 +34,19 @@ const MIN_LAG_BYTES: u64 = 4 << 20;
 /// Less is not worth the state flush that a purge takes.
 const MIN_PURGE_BYTES: u64 = 256 << 10;
 
-/// How much of the log may wait to be purged, given the free space.
+/// Returns the log size that may accumulate before a purge, given the free space.
 pub fn purge_bytes(log: &dyn LogStore) -> u64 {
     (log.room().free_bytes / 16).max(MIN_PURGE_BYTES)
 }
 
-/// What of one group's log is kept for each of its replicas, most first. `None`: for any of them, where another node leads.
+/// The log retained for each replica, by group. Measured sizes are in descending order.
 type Kept<T> = BTreeMap<GroupId, Vec<Of<T>>>;
-/// What is kept for one replica.
+/// A replica and the log retained for it. The ID `None` stands for all replicas of a group led by another node.
 type Of<T> = (Option<NodeId>, T);
-/// Replicas by group, as in [`Kept`].
+/// A set of replicas, identified as in [`ReplicaLag`].
 type Replicas = BTreeSet<(GroupId, Option<NodeId>)>;
 
-/// Looks at the groups of a network until that is gone, or the log.
+/// Spawns the task that checks the lag of all groups until the network or the log is dropped.
 pub fn watch(network: &Arc<Network>, log: &Arc<dyn LogStore>, options: Options) {
     let mut watch = Watch {
         network: Arc::downgrade(network),
@@ -70,11 +70,11 @@ struct Watch {
     network: Weak<Network>,
     log: Weak<dyn LogStore>,
     options: Options,
-    /// For whom too much was kept at the last look.
+    /// Replicas that were over the limit at the last check.
     before: Replicas,
-    /// Those for whom nothing is kept since the last look.
+    /// Replicas for which no log is retained as of the last check.
     let_go: Replicas,
-    /// The floor that others were told of each group.
+    /// The floor last announced for each group.
     told: BTreeMap<GroupId, u64>,
     stalls: Stalls,
     /// The sum of all applied indexes at the last check.
@@ -100,7 +100,7 @@ impl Watch {
             .iter()
             .filter(|(_, member)| member.log.kept() != mainstem_storage::Kept::Memory)
             .map(|(group, member)| (*group, kept(&*log, *group, member, |follower| follower.next)));
-        // A third of what is free is a quarter of what would be free without it.
+        // A third of the current free space equals a quarter of the space that would be free without the retained log.
         let no_space = excess(&log, on_disk.collect(), (free_bytes / 3).max(MIN_LAG_BYTES)).await;
         now.extend(&no_space);
         now.extend(overflowing(&network, &members));
@@ -117,7 +117,7 @@ impl Watch {
                     "replica will need a snapshot: its backlog exceeds `cluster.max_lag` or the free disk space"
                 );
             }
-            // A replica that is given up gets its snapshot only once the log is purged.
+            // An abandoned replica gets its snapshot only once the log is purged, so purge any amount.
             let min_bytes = match ids.is_empty() {
                 true => (2 * self.options.snapshot_bytes)
                     .min((free_bytes / 4 / members.len() as u64).max(MIN_PURGE_BYTES)),
@@ -143,11 +143,12 @@ impl Watch {
         })
     }
 
-    /// Tells other replicas the floor where this node leads. The heartbeats that do so are left out while entries flow.
+    /// Sends a changed floor to the followers, if this node is the leader. Regular heartbeats carry it too, but are skipped
+    /// while entries are flowing.
     fn tell(&mut self, network: &Network, group: GroupId, member: &Member) {
         let server = member.raft.server_metrics().borrow_watched().clone();
         let floor = floor(&member.raft, &member.shared);
-        // It is a sign of life: a leader that has fallen silent gives none.
+        // The announcement is a heartbeat, so a leader without a quorum must not send it: it would delay elections.
         let leads = role::look(&member.raft, &member.shared).0.leads;
         if !leads || self.told.insert(group, floor) == Some(floor) {
             return;
@@ -162,13 +163,13 @@ impl Watch {
         let own = *member.raft.node_id();
         for (id, _) in server.membership_config.nodes().filter(|(id, _)| **id != own) {
             let (beats, beat) = (network.beats(*id), beat.clone());
-            // Who does not hear it now hears the next one.
+            // A follower that misses this gets the floor with a later heartbeat.
             tokio::spawn(async move { drop(beats.beat(beat, LOOK, false).await) });
         }
     }
 
-    /// Has a group purge its log where the floor has risen by far. Else it does so when enough was applied, which may never
-    /// be.
+    /// Triggers a snapshot and purge if at least `min_bytes` can be purged. Otherwise purges are triggered only by applying
+    /// entries, which an idle group never does.
     fn purge(&self, log: &dyn LogStore, group: GroupId, member: &Member, min_bytes: u64) {
         let from = log.bounds(group).first.max(member.shared.purge_target());
         let to = floor(&member.raft, &member.shared).min(member.shared.applied());
@@ -178,7 +179,7 @@ impl Watch {
     }
 }
 
-/// Followers that have no space for the entries they lack, and those further behind, who would prevent the purge.
+/// Returns the followers that have no space for their backlog, and those further behind, which would prevent the purge.
 fn overflowing(network: &Network, members: &BTreeMap<GroupId, Member>) -> Replicas {
     let mut found = Replicas::default();
     for (group, member) in members {
@@ -194,7 +195,7 @@ fn overflowing(network: &Network, members: &BTreeMap<GroupId, Member>) -> Replic
     found
 }
 
-/// For whom too much is kept.
+/// Returns the replicas to abandon so that the dead entries retained fit in `max_bytes`.
 async fn excess(log: &Arc<dyn LogStore>, kept: Kept<Range<u64>>, max_bytes: u64) -> Replicas {
     let all = measure(&kept, |group, range| log.bytes(group, range));
     if max_bytes == 0 || total(&all) <= max_bytes {
@@ -204,12 +205,12 @@ async fn excess(log: &Arc<dyn LogStore>, kept: Kept<Range<u64>>, max_bytes: u64)
     #[allow(clippy::disallowed_methods, reason = "one at a time for the node")]
     let dead =
         tokio::task::spawn_blocking(move || measure(&kept, |group, range| log.dead_bytes(group, range)));
-    // An error: the runtime ends.
+    // A join error means that the runtime is shutting down.
     dead.await
         .map_or_else(|_| Replicas::default(), |dead| give_up(dead, max_bytes))
 }
 
-/// The entries that are kept for each replica of a group.
+/// Returns the index range retained for each replica of a group.
 fn kept(
     log: &dyn LogStore,
     group: GroupId,
@@ -229,7 +230,7 @@ fn kept(
     }
 }
 
-/// How many bytes each of some ranges has, most first.
+/// Converts each index range to its size in bytes, and sorts each group's replicas by descending size.
 fn measure(kept: &Kept<Range<u64>>, bytes: impl Fn(GroupId, Range<u64>) -> u64) -> Kept<u64> {
     let mut all = Kept::new();
     for (group, replicas) in kept {
@@ -244,7 +245,7 @@ fn measure(kept: &Kept<Range<u64>>, bytes: impl Fn(GroupId, Range<u64>) -> u64) 
     all
 }
 
-/// What is kept for a replica is kept for all that lag less.
+/// Bytes that a group retains: the largest backlog, which includes the smaller ones.
 fn most(replicas: &[Of<u64>]) -> u64 {
     replicas.first().map_or(0, |(_, bytes)| *bytes)
 }
@@ -253,7 +254,7 @@ fn total(kept: &Kept<u64>) -> u64 {
     kept.values().map(|replicas| most(replicas)).sum()
 }
 
-/// Whom to give up so that no more than `max_bytes` are kept: always the one for which most is.
+/// Selects replicas to abandon, largest backlog first, until at most `max_bytes` are retained.
 fn give_up(mut kept: Kept<u64>, max_bytes: u64) -> Replicas {
     let mut given_up = Replicas::default();
     while total(&kept) > max_bytes {
@@ -289,7 +290,7 @@ mod tests {
         ]);
         assert_eq!(give_up(all.clone(), 120), [].into());
         assert_eq!(give_up(all.clone(), 119), [(A, Some(3))].into());
-        // What another node leads is that one's to decide, and taken as decided.
+        // For a group led by another node, assume that its leader makes the same decision.
         assert_eq!(give_up(all.clone(), 74), [(A, Some(3)), (C, None)].into());
         let most = [(A, Some(3)), (A, Some(4)), (B, Some(3)), (C, None)];
         assert_eq!(give_up(all, 1), most.into());

@@ -1,11 +1,11 @@
-//! Groups of replicas that agree on a log, each driving a machine.
+//! Raft groups: replicas that agree on a log, each driving a state machine.
 //!
-//! Owns how a proposal becomes a committed entry, what of Raft is kept on disk and how, when rows are written back and
-//! when the log is purged. It is the only crate that names openraft. It must never know streams, subjects or a
-//! protocol: what is proposed is bytes to it, and what an entry does is the [`Machine`]'s business.
+//! This crate owns committing proposals, the on-disk form of Raft's state, checkpoints and log purging. It is the only crate
+//! that uses openraft. It must not depend on streams, subjects or any protocol: proposals are opaque bytes, which only the
+//! [`Machine`] interprets.
 //!
-//! A group is [started](Opening::start) alone, with this node as its only voter, or [joined](Opening::join) as one of
-//! several replicas. These reach each other over the node's transport.
+//! A group is either [started](PendingGroup::start) with this node as its only voter, or [joined](PendingGroup::join) as one of
+//! several replicas, which communicate over the node's transport.
 
 mod apply;
 mod beats;

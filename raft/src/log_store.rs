@@ -1,4 +1,4 @@
-//! A group's log as openraft wants it, on the node's log of all groups.
+//! Implements openraft's log storage for one group on top of the node's shared log.
 
 use std::fmt::Debug;
 use std::io;
@@ -18,7 +18,7 @@ use crate::codec::{self, Malformed};
 use crate::shared::Shared;
 use crate::types::{Entry, LogId, Types, Vote};
 
-/// Bytes that one step of applying reads at most, unless one entry is larger.
+/// Maximum bytes per log read, unless a single entry is larger.
 const READ_BYTES: usize = 1 << 20;
 
 /// One group's log. Clones are readers of the same log.
@@ -31,19 +31,19 @@ pub struct GroupLog {
     shared: Arc<Shared>,
 }
 
-/// The group's notes as they are on disk, or on their way there.
+/// Cached Raft metadata of the group, including updates that are not yet durable.
 #[derive(Debug, Default)]
 struct Notes {
     vote: Option<Vote>,
     purged: Option<LogId>,
     committed: Option<LogId>,
-    /// `committed` is newer than what was handed to the store. It goes there with the next append: a write of its own
-    /// would cost an fsync for each commit, and a replica that comes back with an older one only waits for its leader.
+    /// `committed` has changed since it was last passed to the store. It is written with the next append, which saves an fsync
+    /// per commit. A replica that restarts with an older value learns the current one from the leader.
     committed_is_new: bool,
 }
 
 impl GroupLog {
-    /// Reads the notes. The group must be open in the store.
+    /// Loads the group's vote and its purged and committed log IDs. The group must be open in the store.
     pub fn open(
         store: Arc<dyn LogStore>,
         group: GroupId,
@@ -51,7 +51,7 @@ impl GroupLog {
         shared: Arc<Shared>,
     ) -> Result<GroupLog, StorageError> {
         let mut notes = Notes::default();
-        // The log of a memory group starts empty, and so must what is said about it.
+        // An in-memory group restarts with an empty log, so any stored metadata is obsolete.
         if kept != Kept::Memory {
             let read = |note| store.note(group, note);
             let invalid = |error| invalid(group, error);
@@ -77,12 +77,12 @@ impl GroupLog {
         })
     }
 
-    /// There never was an entry.
+    /// Whether the log has never had an entry.
     pub fn is_new(&self) -> bool {
         self.store.bounds(self.group).next == 0
     }
 
-    /// The last entry, which may be purged; `None`: there never was one.
+    /// The ID of the last entry, even if it is purged. `None` if there never was one.
     pub fn last(&self) -> Result<Option<LogId>, StorageError> {
         let bounds = self.store.bounds(self.group);
         if bounds.next == bounds.first {
@@ -108,7 +108,7 @@ impl GroupLog {
         self.store.clone()
     }
 
-    /// The log was replaced by one that begins behind this entry.
+    /// Records that a snapshot ending at `last` has replaced the log.
     pub fn set_replaced(&self, last: Option<LogId>) {
         let mut notes = self.notes();
         notes.purged = last;
@@ -130,7 +130,7 @@ impl GroupLog {
         self.notes().committed
     }
 
-    /// Waits until the entry is on disk, whatever the group's appends wait for.
+    /// Waits until the entry is on disk, even if the group's appends normally complete before the fsync.
     pub async fn durable(&self, index: u64) -> Result<(), StorageError> {
         if self.store.durable(self.group) > index {
             return Ok(());
@@ -152,7 +152,7 @@ impl GroupLog {
     async fn wait(&self, start: impl FnOnce(Done)) -> Result<(), StorageError> {
         let (done, finished) = oneshot::channel();
         start(Box::new(move |result| {
-            // Whoever waited may be gone.
+            // The caller may have stopped waiting.
             let _ = done.send(result);
         }));
         finished
@@ -164,7 +164,7 @@ impl GroupLog {
         self.wait(start).await.map_err(|error| self.shared.fail(error))
     }
 
-    /// Hands the committed index over, in front of an append.
+    /// Queues a changed committed index to be written with the next append.
     fn note_committed(&self) {
         let value = {
             let mut notes = self.notes();
@@ -193,7 +193,7 @@ impl GroupLog {
         start.max(bounds.first)..end.min(bounds.next)
     }
 
-    /// The entries of a range, read as they are taken.
+    /// Returns an iterator that reads the range lazily.
     pub fn entries(&self, range: Range<u64>) -> Entries {
         Entries {
             log: self.clone(),
@@ -207,7 +207,7 @@ fn invalid(group: GroupId, error: Malformed) -> StorageError {
     StorageError::Io(format!("cannot read the log of group {}: {error}", group.0))
 }
 
-/// Consecutive entries of a log. A gap is an error, and so is an end before the range's.
+/// Iterator over consecutive log entries. Any entry missing from the range is an error.
 pub struct Entries {
     log: GroupLog,
     rest: Range<u64>,
@@ -215,7 +215,7 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// The next one; `None`: that was all.
+    /// Returns the next entry, or `None` at the end of the range.
     pub fn read_next(&mut self) -> Result<Option<Entry>, StorageError> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -276,13 +276,14 @@ impl RaftLogReader<Types> for GroupLog {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let range = self.clip(start..end);
         if range.start != start {
-            // Purged a moment ago: entries behind a gap must not pass for what was asked for.
+            // `start` was just purged. Later entries must not be returned in its place.
             return Ok(Vec::new());
         }
         let read = self.store.read(self.group, range.clone(), READ_BYTES);
         let now = self.store.bounds(self.group);
         if now.first > start || now.next < range.end {
-            // Purged or cut off while it was read, as when another node leads by now: what is missing is no damage.
+            // The range was purged or truncated during the read, for example after a leader change. Missing entries are then not
+            // corruption.
             return Ok(Vec::new());
         }
         let stored = read.map_err(|error| self.shared.fail(error))?;

@@ -1,4 +1,4 @@
-//! Giving up what a group lost, so that it starts again. For `mainstem doctor`: no group is running.
+//! Offline repair for `mainstem doctor`: accepts a group's data loss so that it can start again. No group may be running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,8 +39,8 @@ pub fn check_group(state: &dyn StateStore, id: GroupId, log: Bounds) -> Result<(
     Ok(())
 }
 
-/// Gives up what a log lost: its rows stay as they are, and its log goes on behind what they stand on. What they point
-/// to in the lost part stays missing.
+/// Accepts the loss of log entries. The rows are unchanged, and the log continues after their applied index. Lost entries that
+/// the rows refer to remain missing.
 #[crate::boxed]
 pub async fn accept_loss(
     log: &Arc<dyn LogStore>,
@@ -59,7 +59,7 @@ pub async fn accept_loss(
     };
     let Some(end) = end else { return Ok(()) };
     if let Some(applied) = applied {
-        // What the rows stand on is not read again: it does not matter which of it is lost.
+        // Applied entries are never replayed, so purging them hides any gaps among them.
         let note = codec::encode_log_id(&applied);
         finished(|done| log.purge(id, applied.index + 1, note, done)).await?;
     }
@@ -69,7 +69,7 @@ pub async fn accept_loss(
     finished(|done| log.set_note(id, Note::Committed, codec::encode_log_id(&end), done)).await
 }
 
-/// Ends a log where an entry is missing that its rows do not have yet: what is behind it can not be applied.
+/// Truncates the log at the first missing entry from index `from` on, because later entries cannot be applied.
 async fn cut_behind_hole(log: &Arc<dyn LogStore>, id: GroupId, from: u64) -> Result<(), StorageError> {
     let bounds = log.bounds(id);
     for index in from.max(bounds.first)..bounds.next {
@@ -81,8 +81,8 @@ async fn cut_behind_hole(log: &Arc<dyn LogStore>, id: GroupId, from: u64) -> Res
     Ok(())
 }
 
-/// Whether the log has all that ever was in it, and `is_whole` says so of the data of each entry. Without that, nothing
-/// can be worked out anew from it.
+/// Whether the log still holds every entry from index 0, and `is_intact` accepts the data of each. Rebuilding the state from
+/// scratch requires this.
 pub async fn is_complete(
     log: &Arc<dyn LogStore>,
     id: GroupId,
@@ -104,7 +104,7 @@ pub async fn is_complete(
     }
 }
 
-/// Applies the rest of the log to a machine. One without any rows needs a log that is [complete](is_complete).
+/// Applies the remaining log to a state machine. One with no rows needs a [complete](is_complete) log.
 #[crate::boxed]
 pub async fn rebuild(
     log: &Arc<dyn LogStore>,
@@ -132,7 +132,7 @@ pub async fn rebuild(
     applier.checkpoint().await
 }
 
-/// Whether it is known which entry the group's rows stand on, and the log goes on from there.
+/// Whether the group's applied index is recorded and the log continues from it without a gap.
 pub fn is_joined(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
@@ -142,7 +142,7 @@ pub fn is_joined(
     Ok(is_known && read_applied(&**state, id)?.last.next_index() >= log.bounds(id).first)
 }
 
-/// Makes a group without any rows one that has applied all of its log.
+/// Marks the whole log as applied, for a group with no rows. This node becomes the only voter.
 pub fn skip(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,

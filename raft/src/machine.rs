@@ -1,41 +1,39 @@
-//! What a group's owner gives: the machine that its log drives.
+//! The state machine trait that a group's owner implements.
 
 use std::any::Any;
 
 use bytes::Bytes;
 use mainstem_storage::{Batch, StorageError};
 
-/// What applying an entry says to whoever proposed it.
+/// The result of applying an entry, returned to its proposer.
 pub type Reply = Box<dyn Any + Send + Sync>;
 
 /// A replicated state machine: the same entries in the same order give the same state on every replica.
 ///
-/// Its rows are written back: changes stay in RAM until [`checkpoint`](Machine::checkpoint) hands them over. After a
-/// crash the machine is opened from rows that stand at some earlier entry, and the log is applied again from there.
+/// Changes stay in memory until [`checkpoint`](Machine::checkpoint) emits them as rows. After a crash the machine is opened from
+/// an earlier checkpoint, and the log is replayed from there.
 ///
-/// All its rows have keys that begin with the group's number (`u32`, big-endian) and a byte other than 0, which is
-/// this crate's own.
+/// Every row key starts with the group ID (`u32`, big-endian) and a nonzero byte. Zero is reserved for this crate.
 pub trait Machine: Send + Sync + 'static {
-    /// Applies one entry. `data` is what was proposed. Reads no clock, no randomness and no node's own configuration.
+    /// Applies one entry, whose proposed bytes are `data`. Must not depend on clocks, randomness or node-local configuration.
     ///
-    /// An error means that the machine can not go on (what it needed to read is damaged): the group stops, and says why.
+    /// An error, such as corrupt state, is fatal: the group stops and reports it.
     fn apply(&self, index: u64, data: &Bytes) -> Result<Reply, StorageError>;
 
-    /// Puts all rows that changed since the last call into the batch. The next call is [`written`](Machine::written):
-    /// until then the state store does not have these rows, so they must not be read from there.
+    /// Adds all rows changed since the last checkpoint to the batch. They must not be read from the state store until
+    /// [`written`](Machine::written), which is the next call.
     ///
-    /// After an error nothing of the batch is written, and the group stops: rows that are not all there must not pass for
-    /// what the log says.
+    /// On an error the batch is discarded and the group stops, because a partial checkpoint would not match the log.
     fn checkpoint(&self, batch: &mut Batch) -> Result<(), StorageError>;
 
-    /// The last checkpoint's rows can be read from the state store: what holds them in RAM may be dropped.
+    /// Called once the last checkpoint's rows are readable from the state store. Their in-memory copies may now be dropped.
     fn written(&self);
 
-    /// About how many bytes [`checkpoint`](Machine::checkpoint) would write.
+    /// Approximate number of bytes that [`checkpoint`](Machine::checkpoint) would write.
     fn dirty_bytes(&self) -> usize;
 
-    /// All rows were replaced by those of another replica: what is in RAM is to be read anew from the state store. What
-    /// was taken from the machine before says nothing about what it is now.
+    /// Called after a snapshot has replaced all rows. The machine must reload its in-memory state from the state store. Anything
+    /// read from it earlier is invalid.
     fn restored(&self) -> Result<(), StorageError> {
         Err(StorageError::Io(
             "this state machine does not support installing snapshots".into(),

@@ -1,4 +1,4 @@
-//! Who is part of a group, and changing that.
+//! Group membership, membership changes and leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,50 +15,49 @@ use crate::role::SILENCE;
 use crate::shared::Shared;
 use crate::types::{LogId, NodeId, Raft, Types, Vote};
 
-/// Nodes, and where others reach them.
+/// Node IDs and their addresses.
 pub type Members = BTreeMap<NodeId, String>;
 
-/// How long a transfer may take: an election, and the entries that the new leader lacks.
+/// Timeout of one transfer attempt, which covers the target's catch-up and the election.
 const TRANSFER: Duration = Duration::from_secs(2);
-/// Attempts to transfer.
 const TRANSFERS: u32 = 3;
 
-/// Who is part of a group.
+/// A group's voters and learners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Those that elect, and of whom a majority must have an entry. While it changes: of the old and of the new ones.
+    /// Nodes that vote and count toward a quorum. During joint consensus, the union of the old and new voters.
     pub voters: BTreeSet<NodeId>,
-    /// Those that get all entries and have no say.
+    /// Nodes that receive entries but do not vote.
     pub learners: BTreeSet<NodeId>,
-    /// Where each was when it was added.
+    /// Each node's address at the time it was added.
     pub addresses: Members,
-    /// The voters are changing.
+    /// The group is in joint consensus.
     pub is_changing: bool,
-    /// The voters that there are when the change is through; the voters, if there is none.
+    /// The voters after joint consensus ends. Equal to `voters` otherwise.
     pub coming: BTreeSet<NodeId>,
-    /// All of it stands in a committed entry.
+    /// The entry with this membership is committed.
     pub is_committed: bool,
 }
 
-/// Why a change did not happen, as far as is known.
+/// The reason that a membership change or leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// Another node leads the group, or nobody does. Nothing was changed.
+    /// This node is not the leader. Nothing was changed.
     #[error("this node is not the leader of the group")]
     NotLeader,
-    /// The change can not be made now, or not at all. Nothing was changed.
+    /// The change is invalid or not possible right now. Nothing was changed.
     #[error("{0}")]
     Refused(String),
     /// The group has stopped.
     #[error("the group has stopped")]
     Stopped,
-    /// The change was begun, and what became of it is not known.
+    /// The change was started, but its outcome is unknown.
     #[error("the outcome is unknown")]
     Unknown,
 }
 
 impl Group {
-    /// Who is part of the group, as far as this node knows.
+    /// The group's membership, as far as this node knows.
     pub fn members(&self) -> Membership {
         let Some(raft) = self.raft() else {
             return Membership::default();
@@ -79,7 +78,7 @@ impl Group {
         }
     }
 
-    /// Somebody has begun the group, as far as this replica knows. True also where that can not be said.
+    /// Whether the group has been initialized, as far as this replica knows. Also `true` if that cannot be determined.
     #[crate::boxed]
     pub async fn is_begun(&self) -> bool {
         match self.raft() {
@@ -88,7 +87,7 @@ impl Group {
         }
     }
 
-    /// Begins a group that nobody has begun, with these voters. Nothing, if it was begun already.
+    /// Initializes the group with these voters. Does nothing if it is already initialized.
     #[crate::boxed]
     pub async fn begin(&self, members: Members) -> Result<(), MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
@@ -106,8 +105,7 @@ impl Group {
         }
     }
 
-    /// Has a node get all entries, without a say. Returns when that stands in the log; how far the node is shows in
-    /// [`lag`](Group::lag).
+    /// Adds a learner. Returns once the change is in the log, without waiting for the node to catch up; see [`lag`](Group::lag).
     #[crate::boxed]
     pub async fn add_learner(&self, id: NodeId, address: &str) -> Result<(), MemberError> {
         let raft = self.replicated()?;
@@ -115,8 +113,8 @@ impl Group {
         added.map(drop).map_err(|error| refused(&error))
     }
 
-    /// Makes these nodes the voters. Each must be a voter or a learner already; who is left out gets no entries any more.
-    /// Returns when the new ones decide alone.
+    /// Replaces the voter set. Each new voter must already be a voter or learner, and omitted voters leave the group. Returns
+    /// once joint consensus has ended.
     #[crate::boxed]
     pub async fn set_members(&self, voters: BTreeSet<NodeId>) -> Result<(), MemberError> {
         let raft = self.replicated()?;
@@ -124,8 +122,8 @@ impl Group {
         changed.map(drop).map_err(|error| refused(&error))
     }
 
-    /// Entries that each other replica does not have yet, as far as this node knows while it leads. `None`: nothing was
-    /// heard of it.
+    /// The number of entries that each follower lacks, or `None` for one that has not responded. Empty unless this node is the
+    /// leader.
     pub fn lag(&self) -> BTreeMap<NodeId, Option<u64>> {
         let Some(raft) = self.raft() else {
             return BTreeMap::new();
@@ -142,7 +140,7 @@ impl Group {
             .collect()
     }
 
-    /// Whether a replica answered lately, and in time, as far as this node knows while it leads.
+    /// Whether a follower has recently acknowledged a heartbeat in time. Always `false` unless this node is the leader.
     pub fn is_heard(&self, id: NodeId) -> bool {
         let Some(raft) = self.raft() else { return false };
         let metrics = raft.metrics();
@@ -151,7 +149,7 @@ impl Group {
         answered.is_some_and(|at| TokioInstant::now() - *at < SILENCE)
     }
 
-    /// Sends these nodes no entries any more. None of them may be a voter.
+    /// Removes these nodes from the group. None of them may be a voter.
     #[crate::boxed]
     pub async fn remove_learners(&self, ids: BTreeSet<NodeId>) -> Result<(), MemberError> {
         let raft = self.replicated()?;
@@ -161,7 +159,7 @@ impl Group {
         removed.map(drop).map_err(|error| refused(&error))
     }
 
-    /// Has a voter take the lead. Returns when this node knows that it does, or that a third one was faster.
+    /// Transfers leadership to a voter. Returns once this node sees it, or a third node, become the leader.
     #[crate::boxed]
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
@@ -191,7 +189,7 @@ impl Group {
                 Ok(Ok(role)) if role.leader == Some(to) => return Ok(()),
                 Ok(Ok(_)) => return Err(MemberError::Unknown),
                 Ok(Err(_)) => return Err(MemberError::Stopped),
-                // It did not win: if this node leads again, it tries again.
+                // The target was not elected. Retry if this node is still the leader.
                 Err(_) if self.is_leader() => {}
                 Err(_) => return Err(MemberError::Unknown),
             }
@@ -201,7 +199,7 @@ impl Group {
         )))
     }
 
-    /// The group, about to have other replicas: from now on it keeps time.
+    /// Enables timers and heartbeats before a membership change, because the group may gain other replicas.
     fn replicated(&self) -> Result<&Raft, MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
         self.shared().rest.end(raft);
@@ -212,8 +210,9 @@ impl Group {
     }
 }
 
-/// openraft never gives a transfer up: the leader takes no proposals and sends no beats until another one is elected. Replicas in
-/// memory that have started again elect nobody before they have its log. So it becomes a follower, and stands for election as any.
+/// Steps down if a leadership transfer does not complete. Openraft never aborts a transfer: the leader accepts no proposals and
+/// sends no heartbeats until a successor is elected. Restarted in-memory replicas cannot elect one before they have its log, so
+/// it must become a follower and campaign again.
 async fn resign_if_untaken(raft: Raft, shared: Arc<Shared>, vote: Vote) {
     let wait = raft.wait(Some(TRANSFER * TRANSFERS));
     let taken = wait.metrics(
@@ -224,14 +223,14 @@ async fn resign_if_untaken(raft: Raft, shared: Arc<Shared>, vote: Vote) {
         return;
     };
     let last = raft.metrics().borrow_watched().last_log_index;
-    // A vote for nobody: above its own, and below that of whoever is elected next.
+    // Vote for a nonexistent node. That outranks this leader's own vote, but not the vote of any later term.
     let request: VoteRequest<Types> = VoteRequest {
         vote: Vote::new(vote.leader_id.term, NodeId::MAX),
         last_log_id: last.map(|index| LogId::new(vote.leader_id, index)),
         leadership_transfer: true,
     };
     shared.rest.end(&raft);
-    // A group that has ended leads no more.
+    // An error means that the group has stopped, so it is no longer the leader either.
     let _ = raft.vote(request).await;
 }
 

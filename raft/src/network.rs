@@ -1,4 +1,4 @@
-//! All groups' way to other nodes.
+//! Raft's networking state, shared by all groups of a node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::types::NodeId;
 use crate::window::Window;
 use crate::wire::{self, Answered, Ask, Part, Refusal};
 
-/// All groups' way to other nodes.
+/// Routes peers' requests to groups, and holds the per-peer heartbeat batchers and flow control windows.
 pub struct Network {
     pub transport: Arc<Transport>,
-    /// What all snapshots that are sent share.
+    /// Limits the combined rate of outgoing snapshots.
     pub pace: Pace,
     members: ArcSwap<BTreeMap<GroupId, Member>>,
     beats: Mutex<BTreeMap<NodeId, Arc<Beats>>>,
@@ -44,7 +44,7 @@ impl Network {
         })
     }
 
-    /// From now on what comes in for the group finds it.
+    /// Registers a group to receive requests from peers.
     pub fn add(&self, group: GroupId, member: Member) {
         self.members.rcu(|members| {
             let mut members = BTreeMap::clone(members);
@@ -61,7 +61,7 @@ impl Network {
         });
     }
 
-    /// The group, if it takes part.
+    /// Looks up a group. An in-memory replica that has not yet recovered its state counts as absent.
     pub fn member(&self, group: GroupId) -> Result<Member, Refusal> {
         let member = self.any_member(group)?;
         match member.recall.is_blank() {
@@ -70,17 +70,17 @@ impl Network {
         }
     }
 
-    /// The same, also if it has forgotten what it knew.
+    /// Looks up a group, even one that has not yet recovered its state.
     pub fn any_member(&self, group: GroupId) -> Result<Member, Refusal> {
         self.members.load().get(&group).cloned().ok_or(Refusal::NoGroup)
     }
 
-    /// All groups that there are, also those that have forgotten what they knew.
+    /// All registered groups, including those that have not yet recovered their state.
     pub fn members(&self) -> Arc<BTreeMap<GroupId, Member>> {
         self.members.load_full()
     }
 
-    /// There is a stream for snapshots to the peer.
+    /// Whether the snapshot stream to the peer is connected.
     pub fn reaches(&self, peer: NodeId) -> bool {
         let peers = self.transport.peers();
         let status = peers.iter().find(|status| status.id == peer);
@@ -88,7 +88,7 @@ impl Network {
         lanes.any(|lane| lane.service == Service::Snapshot && lane.is_connected)
     }
 
-    /// A stream to the peer is ready: what waits before it tries again need not wait longer.
+    /// Resets the peer's flow control window and every group's retry backoff, after a stream to it has connected.
     pub fn woken(&self, peer: NodeId) {
         self.window(peer).reset();
         for member in self.members.load().values() {
@@ -111,7 +111,7 @@ impl Network {
         windows.entry(peer).or_default().clone()
     }
 
-    /// Asks one peer what must not wait behind entries.
+    /// Sends a control request on the heartbeat stream, so that it does not queue behind appends.
     pub async fn ask<T: Part>(
         &self,
         peer: NodeId,

@@ -1,4 +1,4 @@
-//! One group's way to one peer: what openraft sends, over the node's transport.
+//! Implements openraft's network client for one group and one peer, on the node's transport.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -28,27 +28,27 @@ use crate::wire::{self, Answered, Append, Appended, Ask, Beat, Part, Refusal};
 
 /// Shortest and longest pause after a peer could not store a snapshot, usually for lack of space.
 const REFUSED_BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
-/// How long an answer to a heartbeat or a request for a vote may take at least, whatever openraft says: a little less than what
-/// [`Runtime`](crate::runtime::Runtime) waits.
+/// Lower bound on openraft's timeout for heartbeat and vote requests. It is slightly below the minimum timeout of
+/// [`Runtime`](crate::runtime::Runtime).
 const ANSWER_PATIENCE: Duration = Duration::from_millis(550);
-/// Between attempts to reach a peer, in milliseconds.
+/// Delays between attempts to reach a peer, in milliseconds. The last one repeats.
 const PAUSES_MS: [u64; 4] = [50, 100, 200, 300];
 
-/// Makes one group's clients.
+/// Creates the peer clients of one group.
 #[derive(Clone)]
 pub struct GroupNetwork {
-    /// `None`: there are no other nodes.
+    /// `None` on a standalone node.
     pub network: Option<Arc<Network>>,
     pub node_id: NodeId,
     pub group: GroupId,
 }
 
-/// One group's way to one peer.
+/// One group's RPC client for one peer.
 #[derive(Clone)]
 pub struct Peer {
     pub group: GroupNetwork,
     pub target: NodeId,
-    /// It carries signs of life and nothing else.
+    /// This client sends only heartbeats.
     is_for_beats: bool,
 }
 
@@ -108,7 +108,7 @@ impl Peer {
         answer.map_err(|refusal| unreachable(refusal).into())
     }
 
-    /// Hands entries over now; the future has what the peer says to them.
+    /// Sends an append immediately, and returns a future for the peer's response.
     pub fn append(
         &self,
         network: &Network,
@@ -126,7 +126,7 @@ impl Peer {
         }
     }
 
-    /// Sends signs of life.
+    /// Sends each of openraft's empty appends as a batched heartbeat.
     fn beating<S>(
         &self,
         network: Arc<Network>,
@@ -167,7 +167,7 @@ impl Peer {
     }
 }
 
-/// The entry before those of a message, and the last of them.
+/// The log IDs of the entry preceding a request and of its last entry.
 type Ends = (Option<LogId>, Option<LogId>);
 
 pub fn ends(append: &Append) -> Ends {
@@ -247,7 +247,7 @@ impl RaftNetworkV2<Types> for Peer {
         self.ask(ask, RPCTypes::Vote, &option).await
     }
 
-    /// Sends the state as it is now, which is that of the snapshot or a later one.
+    /// Sends the current state, which is at least as new as `snapshot`.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -257,12 +257,12 @@ impl RaftNetworkV2<Types> for Peer {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let network = self.network()?;
         if !network.reaches(self.target) {
-            // Taking a view has its price, and a node may be down for long.
+            // Taking a view is expensive, and the node may stay down for a long time.
             return Err(unreachable("the node is not connected").into());
         }
         let group = self.group.group;
         let member = network.member(group).map_err(unreachable)?;
-        // The replica counts as one that has this entry, though the view may have later ones.
+        // Openraft resumes replication after `snapshot`'s last entry, even though the view may be newer.
         let next = snapshot.meta.last_log_id.next_index();
         let rebuilding = member.shared.followers.rebuild(self.target, next);
         if member.log.store().bounds(group).first > next {

@@ -22,9 +22,9 @@ use crate::wire::{Append, Appended};
 const MAX_IN_FLIGHT: usize = 32;
 /// Time without progress. A peer's disk may stall for seconds, and resending entries only makes it slower.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// How much later followers may learn the commit index. Only reads on followers wait for it.
+/// Maximum delay of a commit-only request while waiting for entries. Only reads on followers notice it.
 const MOMENT: Duration = Duration::from_millis(2);
-/// From this size on, it pays to ask whether the peer needs a request before sending it.
+/// Size from which a pipeline's first request is preceded by a probe for whether the peer needs it.
 const PROBE_BYTES: usize = 128 << 10;
 
 type Outcome = Result<StreamAppendResult<Types>, RPCError<Types>>;
@@ -33,7 +33,7 @@ struct Pipeline {
     peer: Peer,
     network: Arc<Network>,
     window: Arc<Window>,
-    /// Later requests could only conflict.
+    /// A request failed without being sent, so later ones could only conflict.
     has_failed: AtomicBool,
 }
 
@@ -94,8 +94,8 @@ impl Pipeline {
             })
     }
 
-    /// The response to a request, if empty requests can tell it: the peer already has the entries, or cannot append them. That
-    /// is common while a new leader searches for the end of a follower's log, and after a lost response.
+    /// Tries to determine a request's response with two empty appends. That works if the peer already has the entries or cannot
+    /// append them, which is common while a new leader searches for the end of a follower's log, and after a lost response.
     async fn probe(&self, append: &Append) -> Result<Option<Appended>, RPCError<Types>> {
         let (prev, last) = ends(append);
         let [has_prev, has_last] = [prev, last].map(|prev_log_id| {
@@ -115,8 +115,8 @@ impl Pipeline {
     }
 }
 
-/// Leaves out messages that only say what is committed, where entries follow in a moment: those say it as well. Else each entry
-/// would cost two messages.
+/// Drops a commit-only request if entries follow within `COMMIT_DELAY`, since they carry the commit index too. Otherwise each
+/// entry would cost two requests.
 fn together<S>(input: S) -> impl Stream<Item = Append> + Send
 where
     S: Stream<Item = Append> + Send + Unpin,
@@ -133,7 +133,7 @@ where
     })
 }
 
-/// A stream that ends behind the first answer after which others would make no sense.
+/// Ends the stream after the first error or rejection, which invalidates all later responses.
 fn until_error<S>(stream: S) -> impl Stream<Item = S::Item> + Send
 where
     S: Stream<Item = Outcome> + Send,

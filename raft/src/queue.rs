@@ -1,19 +1,19 @@
-//! Taking a place in a queue now, and waiting later.
+//! Enqueues a request immediately and lets the caller await its result later.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-/// What was begun.
+/// A future that has been polled once.
 pub enum Begun<T> {
     Done(T),
     Waits(Pin<Box<dyn Future<Output = T> + Send>>),
 }
 
-/// Polls a future once. One that sends to openraft takes its place in the queue by that, whether there is room or not: so
-/// what is begun in some order is handled in that order.
+/// Polls a future once. For a future that sends to openraft, this reserves its position in the channel even if the channel is
+/// full, so requests are handled in call order.
 pub fn begin<T>(future: impl Future<Output = T> + Send + 'static) -> Begun<T> {
-    // A task that has used up its budget would be sent away without a place.
+    // Without `unconstrained`, a task that has exhausted its tokio budget would yield before reserving a position.
     let mut future: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(tokio::task::unconstrained(future));
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(value) => Begun::Done(value),
@@ -22,7 +22,7 @@ pub fn begin<T>(future: impl Future<Output = T> + Send + 'static) -> Begun<T> {
 }
 
 impl<T: Send + 'static> Begun<T> {
-    /// Uses the outcome when it is there: now, or in a task.
+    /// Passes the result to `callback`: immediately if it is ready, otherwise from a new task.
     pub fn then(self, use_it: impl FnOnce(T) + Send + 'static) {
         match self {
             Begun::Done(value) => use_it(value),

@@ -1,5 +1,5 @@
-//! Reads that see all that was acknowledged before them, without a lease: a majority confirms who leads, each time. Many
-//! reads share one confirmation.
+//! Linearizable reads without leases (ReadIndex): a quorum confirms the leader for every read. Concurrent reads share one
+//! confirmation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,20 +18,19 @@ use crate::shared::Shared;
 use crate::types::{NodeId, Raft, Types};
 use crate::wire::{Appended, Ask, Beat};
 
-/// A read tries this long to find a leader that a majority follows: longer than an election takes.
+/// Time that a read waits for a confirmed leader, and again for this replica to catch up. Longer than an election.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// One question to a leader.
+/// Timeout of one ReadIndex request or confirmation heartbeat.
 const ASK: Duration = Duration::from_secs(1);
-/// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Why a read can not be served.
+/// The reason that a linearizable read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// There was no leader that a majority follows.
+    /// No leader was confirmed by a quorum in time.
     #[error("the group has no leader with a quorum")]
     NoLeader,
-    /// This replica did not get in time what the read must see.
+    /// This replica did not apply the read index in time.
     #[error("this replica is too far behind")]
     Behind,
     /// The group has stopped.
@@ -39,14 +38,14 @@ pub enum ReadError {
     Stopped,
 }
 
-/// A group's reads.
+/// Serves a group's read barriers.
 pub struct Reads {
     raft: Raft,
     shared: Arc<Shared>,
     network: GroupNetwork,
-    /// Of this node's own callers.
+    /// Coalesces the read index lookups of local callers.
     own: Arc<Rounds<Result<u64, ReadError>>>,
-    /// Of all that ask this node as the leader.
+    /// Coalesces the leadership confirmations for local and remote reads.
     as_leader: Arc<Rounds<Option<u64>>>,
 }
 
@@ -61,7 +60,7 @@ impl Reads {
         })
     }
 
-    /// Waits until this replica has applied all that was acknowledged before the call.
+    /// Waits until this replica has applied every entry acknowledged before the call.
     pub async fn barrier(self: &Arc<Self>) -> Result<(), ReadError> {
         let reads = self.clone();
         let round = self.own.join(move || reads.clone().find_index()).await;
@@ -70,7 +69,7 @@ impl Reads {
         applied.map_err(|_| ReadError::Behind)
     }
 
-    /// The entry that a read must see, from whoever leads.
+    /// Obtains the read index from the current leader, retrying until `READ_TIMEOUT`.
     async fn find_index(self: Arc<Self>) -> Result<u64, ReadError> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -98,7 +97,7 @@ impl Reads {
         network.ask(leader, &ask, ASK).await.ok()?.ok()
     }
 
-    /// The entry that a read must see, if this node leads and a majority says so after this was called.
+    /// Returns the read index, if this node is the leader and a quorum confirms that after the call.
     pub async fn local_index(&self) -> Option<u64> {
         let asks = Confirmation {
             raft: self.raft.clone(),
@@ -109,10 +108,10 @@ impl Reads {
     }
 }
 
-/// A majority's word that this node leads, given to questions that are asked now.
+/// Confirms this node's leadership with a fresh round of heartbeats.
 ///
-/// Not openraft's own: it takes the answer to an earlier message for one to a later message without entries behind the same
-/// place in the log. A leader that was overtaken would be confirmed by what was said before the read began.
+/// Openraft's own confirmation is unsafe here: it accepts the response to an earlier request for a later empty request at the
+/// same log position. A deposed leader could thus be confirmed by responses that predate the read.
 #[derive(Clone)]
 struct Confirmation {
     raft: Raft,
@@ -121,18 +120,18 @@ struct Confirmation {
 }
 
 impl Confirmation {
-    /// The entry that a read must see; `None`: this node does not lead, or no majority says so.
+    /// Returns the read index, or `None` if this node is not the leader or no quorum confirms it.
     async fn ask(self) -> Option<u64> {
         let server = self.raft.server_metrics().borrow_watched().clone();
         let (vote, own) = (server.vote, self.network.node_id);
-        // What is asked below is a sign of life to the others. A leader that has fallen silent must not keep them from
-        // electing another one.
+        // The confirmation uses heartbeats. A leader without a quorum must not send them, because they would prevent an
+        // election.
         if !role::look(&self.raft, &self.shared).0.leads {
             return None;
         }
-        // What was acknowledged, or seen by another read, was committed: by this node, which knows it before anybody hears of
-        // it, or by others before it, and then it stands before its own first entry, which is applied.
-        // A node that has voted for another one since may have acknowledged what that one committed.
+        // Everything acknowledged or read so far is committed. Either this leader committed it, and its commit index covers it,
+        // or an earlier leader did, and it precedes this leader's first entry, which is applied. The vote must be unchanged,
+        // because otherwise this node may have acknowledged another leader's commits.
         let committed = move |state: &openraft::RaftState<Types>| {
             let committed = state.local_committed().filter(|_| *state.vote_ref() == vote);
             committed.map(|last| last.index)
@@ -175,7 +174,7 @@ impl Confirmation {
     }
 }
 
-/// While members change there are two sets of voters, and a majority of each is needed.
+/// Whether `confirmed` contains a majority of each voter set. Joint consensus has two sets.
 fn has_majorities(sets: &[BTreeSet<NodeId>], agree: &BTreeSet<NodeId>) -> bool {
     sets.iter()
         .all(|voters| voters.intersection(agree).count() > voters.len() / 2)

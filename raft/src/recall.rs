@@ -1,14 +1,13 @@
-//! A replica of a memory group that starts again has forgotten what it voted and acknowledged. It takes no part until the others
-//! have told it: more than half of the group without it, or all of them, if they have forgotten as well.
+//! Rejoining after state loss. A restarted in-memory replica has lost its vote and its log. It does not participate until it has
+//! heard from peers that form a majority without it, or from all peers if some have lost their state too.
 //!
-//! What it takes over is the newest vote and the newest entry that one of them knows. Every entry that it ever helped to
-//! commit stands in the log of one of those that answered, so that from then on it is as good as that one: it follows no
-//! older leader, votes for nobody whose log is older, and asks for no votes itself until its own log is as new.
+//! It adopts the newest vote and log ID that they report. Every entry that it helped to commit is in the log of one of these
+//! peers. From then on it rejects older leaders, denies votes to candidates with older logs, and does not campaign until its own
+//! log has caught up.
 //!
-//! If those that have that log go before it was handed on, nobody is left who could. When all others say so, twice, the newest
-//! log that is left is enough, also one that was only handed on in part: what it has may have been acknowledged since. Where
-//! nothing is left at all, the replica is lost: whoever opened it gives it up and opens it anew, so that it has forgotten that
-//! something is missing as well.
+//! The holders of the newest log may disappear before replicating it. If all peers confirm that twice, the newest surviving log
+//! suffices, even a partly replicated one, because its entries may have been acknowledged since. If no log survives, the replica
+//! is lost: its owner removes and reopens it, which clears the requirement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,28 +24,27 @@ use crate::network::Network;
 use crate::types::{LogId, NodeId, Raft, Types, Vote};
 use crate::wire::{Answered, Ask, Refusal};
 
-/// Time between two rounds of asking.
+/// Delay between rounds of status requests.
 const PAUSE: Duration = Duration::from_millis(200);
-/// After so many rounds it is said that nobody answers.
+/// Failed rounds after which a warning is logged.
 const PATIENCE: u32 = 20;
-/// How long an answer may take.
 const ANSWER: Duration = Duration::from_millis(500);
-/// Time between two looks at whether the log is as new as it must be.
+/// Interval for checking whether the local log has caught up.
 const LOOK: Duration = Duration::from_millis(50);
-/// Looks between two questions whether anybody still has such a log.
+/// Polls between probes for whether any peer still has the required log.
 const LOOKS_A_ROUND: u32 = 20;
 
-/// What a replica says of itself.
+/// The state that a replica reports to a rejoining peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Known {
     pub memory: Memory,
     pub vote: Option<Vote>,
-    /// Its last entry.
+    /// The ID of its last log entry.
     pub last: Option<LogId>,
 }
 
 impl Known {
-    /// The newest entry that it knows of.
+    /// The newest log ID that the replica knows of, even if it does not have that entry yet.
     fn newest(&self) -> Option<LogId> {
         match self.memory {
             Memory::Waits(needed) => Some(needed),
@@ -55,51 +53,51 @@ impl Known {
     }
 }
 
-/// What a replica has of what it knew.
+/// The condition of a replica's in-memory state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Memory {
-    /// All, or it never knew anything.
+    /// The replica has lost nothing, has caught up again, or is new.
     Whole,
-    /// It has forgotten everything.
+    /// The replica has lost its state and has not heard from enough peers yet.
     Blank,
-    /// It was told that it needs this entry, and its log is older.
+    /// The replica has learned that it needs this entry, but its log has not reached it.
     Waits(LogId),
 }
 
-/// How finding out ended.
+/// The result of rejoining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The replica takes part, or the group has ended.
+    /// The replica participates again, or the group has stopped.
     Found,
-    /// All have forgotten everything: the group has to be begun anew.
+    /// All replicas lost their state, so the group must be initialized again.
     Forgotten,
-    /// The replica needs something, and nobody has anything.
+    /// The replica knows that the group had entries, but no replica has any left.
     Lost,
 }
 
-/// How much a replica knows of what it did.
+/// The local replica's progress in rejoining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// All, or it never did anything.
+    /// The replica participates fully.
     Knows,
-    /// Nothing.
+    /// The replica has lost its state and is querying its peers.
     Blank,
-    /// What the others said; its own log may be older than this entry.
+    /// The peers reported this newest log ID, which the local log may not have reached yet.
     Told(Option<LogId>),
 }
 
-/// Who tells a replica what it forgot: it changes with the group's members, of which a node that starts knows what was when it
-/// stopped.
+/// The peers from which a replica recovers its state. The caller keeps this up to date, because a restarted node's own view of
+/// the membership may be stale.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Circle {
-    /// Sets of nodes that may be the voters, without those that are gone for ever: while members change there are two, and
-    /// each has to say enough.
+    /// The possible voter sets, excluding permanently removed nodes. A membership change has two sets, and enough nodes of each
+    /// must respond.
     pub asked: Vec<BTreeSet<NodeId>>,
-    /// Who begins the group anew where all of them have forgotten everything.
+    /// The voters that initialize the group, at first and whenever all replicas have lost their state.
     pub founders: Members,
 }
 
-/// A group whose members never changed.
+/// For a group whose membership has never changed.
 impl From<Members> for Circle {
     fn from(members: Members) -> Circle {
         Circle {
@@ -109,7 +107,7 @@ impl From<Members> for Circle {
     }
 }
 
-/// What a replica that may have forgotten something takes part in.
+/// Rejoin state of a replica. It restricts voting and leading after a state loss.
 #[derive(Debug)]
 pub struct Recall {
     phase: Mutex<Phase>,
@@ -126,7 +124,7 @@ impl Recall {
         })
     }
 
-    /// The replica needs something, and nobody has anything.
+    /// Whether rejoining ended with [`RejoinOutcome::Lost`].
     pub fn is_lost(&self) -> bool {
         self.is_lost.load(Ordering::Relaxed)
     }
@@ -147,12 +145,12 @@ impl Recall {
         *self.phase() == Phase::Blank
     }
 
-    /// It may lead when somebody hands over to it.
+    /// Whether the replica may accept a leadership transfer.
     pub fn may_lead(&self) -> bool {
         *self.phase() == Phase::Knows
     }
 
-    /// A candidate with this last entry may have its vote.
+    /// Whether the replica may vote for a candidate whose log ends at `last`.
     pub fn may_vote(&self, last: Option<&LogId>) -> bool {
         match *self.phase() {
             Phase::Knows => true,
@@ -162,14 +160,14 @@ impl Recall {
     }
 }
 
-/// The row that says that this node was part of a memory group. It is none of the group's own: those go at each start.
+/// Key of the marker row recording that this node has joined an in-memory group. It is outside the group's key range, which is
+/// cleared on every start.
 fn begun_key(group: GroupId) -> [u8; 8] {
     let [a, b, c, d] = group.0.to_be_bytes();
     [0xff, 0xff, 0xff, 0xfe, a, b, c, d]
 }
 
-/// Notes that this node takes part in a memory group; `true`: it did already, before its process started. Durable when it
-/// returns. Blocking.
+/// Durably records that this node has joined an in-memory group. Returns `true` if that was already recorded. Blocks.
 pub fn has_begun(state: &dyn StateStore, group: GroupId) -> Result<bool, StorageError> {
     if state.get(&begun_key(group))?.is_some() {
         return Ok(true);
@@ -181,7 +179,7 @@ pub fn has_begun(state: &dyn StateStore, group: GroupId) -> Result<bool, Storage
     Ok(false)
 }
 
-/// What a group's replica needs to find out what it forgot.
+/// The task that recovers a replica's state from its peers.
 pub struct Recalling {
     pub group: GroupId,
     pub raft: Raft,
@@ -191,7 +189,7 @@ pub struct Recalling {
 }
 
 impl Recalling {
-    /// Returns when the replica takes part, or never can.
+    /// Returns once the replica participates again, or never can.
     pub async fn run(&self) -> End {
         let mut rounds = 0;
         let told = loop {
@@ -236,8 +234,8 @@ impl Recalling {
         End::Found
     }
 
-    /// Waits until the log is as new as it must be, or the group has ended. When nobody has such a log any more, it must be as new
-    /// as the newest that is left; `false`: none is.
+    /// Waits until the log reaches `needed` or the group stops. If no peer has that entry any more, waits for the newest
+    /// surviving log instead. Returns `false` if none survives.
     async fn await_log(&self, mut needed: Option<LogId>) -> bool {
         let (mut looks, mut lost_rounds) = (0, 0);
         while self.log.last().ok().flatten() < needed && !self.has_ended().await {
@@ -276,7 +274,7 @@ impl Recalling {
         self.raft.runtime_config().elect(true);
     }
 
-    /// As if it had voted for whoever the newest vote is for: it follows nobody older.
+    /// Adopts the peers' newest vote by granting it locally, so that older leaders are rejected.
     async fn take_over(&self, vote: Vote, last: Option<LogId>) {
         let leader = vote.leader_id;
         let request: VoteRequest<Types> = VoteRequest {
@@ -284,7 +282,7 @@ impl Recalling {
             last_log_id: last,
             leadership_transfer: true,
         };
-        // A group that has ended takes part in nothing.
+        // An error means that the group has stopped, so the vote no longer matters.
         let _ = self.raft.vote(request).await;
     }
 
@@ -296,7 +294,7 @@ impl Recalling {
         sets
     }
 
-    /// One round; `None`: too few have answered.
+    /// Queries all peers once. Returns `None` if the responses are not yet conclusive.
     async fn ask(&self) -> Option<Known> {
         let others = self.others();
         judge(&self.answers(&others).await, &others)
@@ -317,15 +315,16 @@ impl Recalling {
     }
 }
 
-/// What the answers of some of the others come to.
+/// Combines the peers' responses into the state to adopt. Returns `None` if they are not yet conclusive.
 fn judge(answers: &BTreeMap<NodeId, Known>, others: &[BTreeSet<NodeId>]) -> Option<Known> {
-    // More than half of the group, this node included, without it; fewer only where there are no more.
+    // Each set needs intact peers that form a majority of the whole group, this node included, or else a response from every
+    // peer.
     let is_enough = others.iter().all(|set| {
         let answered = || set.iter().filter_map(|id| answers.get(id));
         let knowing = answered().filter(|known| known.memory == Memory::Whole).count();
         knowing > set.len().div_ceil(2) || answered().count() == set.len()
     });
-    // Those that came instead of others that are gone, and have heard nothing yet, know of nothing either.
+    // A newly added replica is intact but empty, so it is no evidence of surviving state.
     let is_something = |known: &Known| known.vote.is_some() || known.last.is_some();
     let is_known = answers
         .values()
@@ -333,7 +332,7 @@ fn judge(answers: &BTreeMap<NodeId, Known>, others: &[BTreeSet<NodeId>]) -> Opti
     let is_awaited = answers
         .values()
         .any(|known| matches!(known.memory, Memory::Waits(_)));
-    // What those who wait know of may come, or they find out that it is lost.
+    // If only catching-up peers know of entries, wait until they receive them or declare them lost.
     if !is_enough || (!is_known && is_awaited) {
         return None;
     }
@@ -347,14 +346,14 @@ fn judge(answers: &BTreeMap<NodeId, Known>, others: &[BTreeSet<NodeId>]) -> Opti
     })
 }
 
-/// All others have answered, and none of them has such a log.
+/// Whether all peers have responded and none has an intact log that reaches `needed`.
 fn is_lost(answers: &BTreeMap<NodeId, Known>, others: &[BTreeSet<NodeId>], needed: Option<LogId>) -> bool {
     let mut all = others.iter().flatten();
     let has_it = |known: &Known| known.memory == Memory::Whole && known.last >= needed;
     all.all(|id| answers.get(id).is_some_and(|known| !has_it(known)))
 }
 
-/// What a replica says of itself.
+/// Returns this replica's status for a rejoining peer.
 pub fn say(log: &GroupLog, recall: &Recall) -> Answered<Known> {
     let last = log.last().map_err(|_| Refusal::Stopped)?;
     let memory = match *recall.phase() {
@@ -392,7 +391,7 @@ mod tests {
         last: None,
     };
 
-    /// Of so many others, the first ones have answered.
+    /// Combines the responses of the first few of `others` peers.
     fn judge(answers: &[Known], others: u64) -> Option<Known> {
         let answers = (1..).zip(answers.iter().copied()).collect();
         super::judge(&answers, &[(1..=others).collect()])
@@ -406,7 +405,7 @@ mod tests {
             ..BLANK
         };
         let mut answers = BTreeMap::from([(3, knows(1, 3)), (4, nothing), (5, nothing)]);
-        // Three of four, and what node 2 knows is not known.
+        // Three of four peers responded, but the first set still needs node 2.
         assert_eq!(super::judge(&answers, &sets), None);
         answers.insert(2, knows(1, 7));
         assert_eq!(super::judge(&answers, &sets), Some(knows(1, 7)));
@@ -426,10 +425,10 @@ mod tests {
         assert!(lost(&[(2, waits(7)), (3, BLANK)]) && lost(&[(2, knows(1, 6)), (3, waits(9))]));
         assert!(!lost(&[(2, waits(7))]), "node 3 may have it");
         assert!(!lost(&[(2, waits(7)), (3, knows(1, 7))]));
-        // Who has forgotten everything does not begin anew while others wait.
+        // A blank replica must not reinitialize the group while peers are catching up.
         assert_eq!(judge(&[waits(7), waits(7)], 2), None);
         assert_eq!(judge(&[waits(7), BLANK], 2), None);
-        // What they wait for is needed by all.
+        // The entry that a catching-up peer needs is required of this replica too.
         assert_eq!(judge(&[waits(7), knows(1, 5)], 2), Some(knows(1, 7)));
         assert_eq!(judge(&[waits(7), knows(1, 5)], 4), None);
     }

@@ -1,12 +1,12 @@
-//! Groups at rest: where nothing is written for a while, only the leader's signs of life remain.
+//! Quiescence: an idle group stops its timers, and only the leader's heartbeats continue.
 //!
-//! A group that keeps time looks at its clock sixteen times a second on every node, and its leader beats nine times. One in which
-//! nothing was written lately does not: no node's clock for it runs. Four times a second one task looks at all groups of a node.
-//! It has the leaders beat, and lets a follower that hears nothing keep time again. By then Raft's own timers count from the
-//! last beat, so who is elected, when, and who counts as the leader are what they would be without a rest.
+//! An active group ticks sixteen times per second on every node, and its leader sends nine heartbeats per second. For quiescent
+//! groups, one task per node runs four times per second instead. It triggers the leaders' heartbeats and restarts the timers of
+//! followers that receive none. Raft's timeouts count from the last heartbeat, so quiescence does not affect elections or
+//! leadership.
 //!
-//! A group rests when its leader and all other replicas agree that they are equal. Entries, and a replica that does not agree any
-//! more, end it.
+//! A group quiesces when its leader and all other replicas agree that their logs are equal. It wakes on new entries, or when a
+//! replica no longer agrees.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,21 +25,20 @@ use crate::network::Network;
 use crate::types::{LogId, NodeId, Raft, Vote};
 use crate::wire::{Ask, Beat};
 
-/// Time between two looks, and between two beats of a group at rest: so short that proposals find a leader whom a majority has
-/// just confirmed.
+/// Interval between checks, and between a quiescent group's heartbeats. Short enough that a proposal finds a leader with a
+/// recently confirmed quorum.
 const LOOK: Duration = Duration::from_millis(250);
-/// At each so many looks, replicas are asked whether they agree to rest.
+/// Checks between requests for the followers' agreement to quiesce.
 const ASK_EACH: u32 = 4;
-/// How long their answer is waited for.
 const ANSWER: Duration = Duration::from_millis(200);
-/// After this a beat is missing. Shorter than what Raft waits before an election.
+/// Time without a heartbeat after which a follower restarts its timers. Shorter than the election timeout.
 const SILENCE: Duration = Duration::from_millis(450);
 
-/// Whether one replica rests.
+/// A replica's quiescence state.
 #[derive(Debug, Default)]
 pub struct Rest {
     is_on: AtomicBool,
-    /// When it began, or the leader's last sign of life since; `None`: it keeps time.
+    /// The start of quiescence, or the last heartbeat since then. `None` while timers are running.
     heard: Mutex<Option<Instant>>,
 }
 
@@ -61,7 +60,7 @@ impl Rest {
         }
     }
 
-    /// The replica keeps time, if it did not.
+    /// Restarts the replica's timers if it is quiescent.
     pub fn end(&self, raft: &Raft) {
         if !self.is_on() {
             return;
@@ -73,7 +72,7 @@ impl Rest {
         }
     }
 
-    /// The leader has given a sign of life.
+    /// Records a heartbeat from the leader.
     pub fn hear(&self) {
         if self.is_on()
             && let Some(heard) = &mut *self.lock()
@@ -87,11 +86,11 @@ impl Rest {
     }
 }
 
-/// Who leads, and where the log ends.
+/// The leader's vote and last log ID.
 type State = (Vote, LogId);
 
 impl Member {
-    /// If this node leads and all replicas have all there is: what all agree on, and the others.
+    /// Returns the common state and the followers, if this node is the leader and all replicas have its whole log.
     fn all_equal(&self) -> Option<(State, Vec<NodeId>)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -104,7 +103,7 @@ impl Member {
         (is_equal && !others.is_empty()).then_some(((metrics.vote, last), others))
     }
 
-    /// Rests from now on, if this replica follows the leader that says so, and has what he has.
+    /// Quiesces this follower if its vote and log match the leader's request. Returns whether they do.
     pub fn agree(&self, beat: &Beat) -> bool {
         let is_equal = {
             let metrics = self.raft.metrics();
@@ -123,12 +122,12 @@ impl Member {
     }
 }
 
-/// Lets groups rest in which nothing was written for `quiet`, until the network is gone.
+/// Spawns the task that quiesces groups after `idle_time` without writes. It runs until the network is dropped.
 pub fn watch(network: &Arc<Network>, quiet: Duration) {
     let network = Arc::downgrade(network);
     tokio::spawn(async move {
         let mut led = Led::default();
-        // Who does not answer delays no beat.
+        // Use a fixed interval, so that waiting for an unresponsive peer does not delay heartbeats.
         let mut looks = tokio::time::interval(LOOK);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for number in 0_u32.. {
@@ -142,12 +141,12 @@ pub fn watch(network: &Arc<Network>, quiet: Duration) {
     });
 }
 
-/// Groups that this node leads, and since when they are as they are.
+/// The state of each group that this node leads, and the time it last changed.
 type Led = BTreeMap<GroupId, (State, Instant)>;
-/// A group that this node leads, and its other replicas.
+/// An idle group led by this node, its quiesce request, and its followers.
 type Quiet = (Member, Beat, Vec<NodeId>);
 
-/// Looks at all groups; gives those that may rest.
+/// Sends the heartbeats of quiescent groups, wakes groups as needed, and returns those eligible to quiesce.
 async fn look(network: &Network, quiet: Duration, led: &mut Led) -> Vec<Quiet> {
     let now = Instant::now();
     let members = network.members();
@@ -171,7 +170,7 @@ async fn look(network: &Network, quiet: Duration, led: &mut Led) -> Vec<Quiet> {
             continue;
         }
         if rest.is_on() {
-            // A group that has stopped beats no more.
+            // An error means that the group has stopped and needs no heartbeat.
             let _ = raft.trigger().heartbeat().await;
         }
         let beat = Beat {
@@ -186,7 +185,7 @@ async fn look(network: &Network, quiet: Duration, led: &mut Led) -> Vec<Quiet> {
     quiet_ones
 }
 
-/// Those rest of which all replicas agree.
+/// Asks the followers of idle groups to quiesce. Quiesces each group whose followers all agree, and wakes the others.
 async fn agree(network: &Network, quiet_ones: Vec<Quiet>) {
     let mut asks: BTreeMap<NodeId, Vec<Beat>> = BTreeMap::new();
     for (_, beat, others) in &quiet_ones {

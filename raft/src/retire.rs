@@ -1,4 +1,4 @@
-//! Giving a replica up: its log, its rows and its vote go, so that nothing is left that could pass for a part of the group.
+//! Removes a replica's log, rows and vote, so that no leftover can be mistaken for a member of the group.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use crate::snapshot;
 use crate::sole::finished;
 use crate::types::{LeaderId, LogId};
 
-/// Values of [`Note::Leaving`].
+/// Values of [`Note::Removing`].
 const REMOVED: &[u8] = &[1];
 const DISCARDED: &[u8] = &[2];
 
 impl Groups {
-    /// Something of the group is on disk: this node was part of it when it stopped. Ends a removal that a crash
-    /// interrupted. Not for a group that runs.
+    /// Whether this node has a replica of the group on disk. First completes any removal that a crash interrupted. The group
+    /// must not be running.
     ///
     /// # Errors
-    /// The store can not be read, or written.
+    /// The store cannot be read or written.
     pub fn has_replica(&self, id: GroupId, kept: Kept) -> Result<bool, StorageError> {
         self.log.open_group(id, kept)?;
         if !self.is_read_only() {
@@ -30,11 +30,11 @@ impl Groups {
         Ok(self.log.bounds(id).next > 0 || self.log.note(id, Note::Vote)?.is_some())
     }
 
-    /// Removes all that is stored of a group that was [shut down](crate::Group::shutdown). A crash in the middle of it is no
-    /// harm: the group's next opening ends it. Only for a replica that its group does not count any more.
+    /// Deletes all stored data of a group that was [shut down](crate::Group::shutdown). After a crash, the next open completes
+    /// the removal. Use it only for a replica that is no longer a member.
     ///
     /// # Errors
-    /// The store can not be written: it is ended at the next start.
+    /// The store cannot be written. The next start then completes the removal.
     pub async fn remove(&self, id: GroupId, kept: Kept) -> Result<(), StorageError> {
         self.erase(id, kept, REMOVED).await
     }
@@ -74,7 +74,7 @@ impl Groups {
     }
 }
 
-/// Ends what a crash interrupted. To be called before anything else is read of the group. Blocking.
+/// Completes a removal that a crash interrupted. Call it before reading anything else of the group. Blocks.
 pub fn recover(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
@@ -88,7 +88,7 @@ pub fn recover(
     remove(log, state, id, kept)
 }
 
-/// Removes what there is; the mark goes last. Blocking.
+/// Deletes the replica's data, and the removal marker last. Blocks.
 fn remove(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
@@ -102,7 +102,7 @@ fn remove(
     state.write(batch)?;
     snapshot::forget(state, id)?;
     if kept != Kept::Memory {
-        // Rows that come back after a crash would stand on a log that is gone.
+        // Flush the deletion. Otherwise a crash could restore rows whose log no longer exists.
         state.flush()?;
     }
     if log.note(id, Note::Leaving)?.is_none_or(|mark| mark != DISCARDED) {

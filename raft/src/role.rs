@@ -1,4 +1,4 @@
-//! Who leads a group, as this replica knows.
+//! Tracks a replica's role and the group's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,28 +12,29 @@ use crate::shared::Shared;
 use crate::types::{NodeId, Raft};
 use crate::voice::Voice;
 
-/// A leader that no majority answered for this long does not count as one: others may have elected another.
+/// A leader without a quorum acknowledgement for this long no longer counts as the leader, because another may have been
+/// elected.
 pub const SILENCE: Duration = Duration::from_millis(1100);
-/// When it is looked again whether a majority answers.
+/// Minimum delay before checking the quorum again.
 const SOON: Duration = Duration::from_millis(100);
 
-/// What a replica is in its group.
+/// A replica's view of its group's leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    /// Who leads, as far as this node knows.
+    /// The current leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// Grows with each election.
+    /// The current Raft term.
     pub term: u64,
-    /// This node leads, it has applied all that earlier leaders committed, and a majority answered it lately.
+    /// This node is the leader, has applied everything that earlier leaders committed, and recently heard from a quorum.
     pub leads: bool,
 }
 
-/// Keeps the role up to date until the group ends.
+/// Keeps `role` up to date until the group stops.
 pub async fn follow(raft: Raft, shared: Arc<Shared>, network: GroupNetwork, role: watch::Sender<Role>) {
     let mut server = raft.server_metrics();
     let mut voice = Voice::new(raft.clone(), shared.clone(), network);
     loop {
-        // What changes from now on is seen.
+        // Subscribe before reading the role, so that no change is missed.
         let applied = shared.leader_applied();
         let _ = server.borrow_and_update();
         let (now, check) = look(&raft, &shared);
@@ -51,10 +52,10 @@ pub async fn follow(raft: Raft, shared: Arc<Shared>, network: GroupNetwork, role
     }
 }
 
-/// The role as it is now, and after what time it may have changed without any other sign.
+/// Returns the current role, and the delay after which it must be rechecked even without a notification.
 pub fn look(raft: &Raft, shared: &Shared) -> (Role, Option<Duration>) {
     let node_id = *raft.node_id();
-    // Of what is watched: other metrics may be older.
+    // Use the server metrics, which [`track`] watches. The other metrics may lag behind them.
     let server = raft.server_metrics();
     let server = server.borrow_watched();
     let term = server.vote.leader_id.term;

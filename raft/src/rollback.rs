@@ -1,13 +1,13 @@
-//! Finding out that a node's folder was rolled back to an earlier moment, or lost the end of its logs: it has forgotten what it
-//! acknowledged and whom it voted for, and must not take part with the rest.
+//! Detects that a node's data directory was rolled back or its logs truncated. Such a node has forgotten acknowledgements and
+//! votes, and must not participate.
 //!
-//! Whoever leads a group knows what each follower has acknowledged. So a node that starts asks the others what they lead,
-//! before any group of its own takes part: who takes entries from a leader makes it forget what it knew. A leader's word counts
-//! only where this node has never followed a newer one, which may have replaced the end of its log. What was acknowledged is
-//! on the disk, whatever a crash takes; but for groups that are not synced, of which nothing is said.
+//! A leader knows what each follower has acknowledged. A starting node therefore queries its peers before any of its groups
+//! participates, because accepting entries would reset the leader's record. The record is authoritative only if this node has
+//! never followed a newer leader, which may have truncated its log. Only synced groups are checked, since only their
+//! acknowledged entries survive every crash.
 //!
-//! Nobody may know: there is no leader, or it is a new one, which has not heard of the node. Then it takes part with what it
-//! has.
+//! There may be no evidence: a group may have no leader, or a new one that has not heard from this node. The node then
+//! participates with the log that it has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,17 +29,17 @@ use crate::snapshot;
 use crate::types::{LogId, NodeId, Vote};
 use crate::wire::{Ask, Part};
 
-/// Time between two tries to ask a node that is not connected yet.
+/// Delay between attempts to query a peer that is not connected yet.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What a leader says of one of its groups to another node.
+/// A leader's report on one of its groups to a starting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Led {
     pub group: GroupId,
     pub vote: Vote,
-    /// A majority answered it lately: it can commit something.
+    /// A quorum responded recently, so the leader can commit.
     pub is_well: bool,
-    /// The last entry that the other node has acknowledged, if it was heard of since this one leads.
+    /// The last entry that the starting node acknowledged to this leader, if any.
     pub acknowledged: Option<LogId>,
 }
 
@@ -62,17 +62,17 @@ impl Part for Led {
 }
 
 impl Led {
-    /// The other node has less than it acknowledged, by what it voted last and the last entry of its log.
+    /// Whether a node with this vote and last log ID has lost entries that it acknowledged.
     fn is_rolled_back(&self, voted: Option<Vote>, last: Option<LogId>) -> bool {
         let (Some(voted), Some(last), Some(acknowledged)) = (voted, last, self.acknowledged) else {
-            // A replica that has nothing may have come back to its group just now, which some old leader does not know.
+            // An empty replica may have just been added again, without a stale leader knowing.
             return false;
         };
         self.vote.leader_id >= voted.leader_id && last < acknowledged
     }
 }
 
-/// What this node says to another one of the groups that it leads.
+/// Reports to node `to` on each synced group that this node leads.
 pub fn say(network: &Network, to: NodeId) -> Vec<Led> {
     let members = network.members();
     let synced = members
@@ -83,7 +83,7 @@ pub fn say(network: &Network, to: NodeId) -> Vec<Led> {
         let metrics = member.raft.metrics();
         let metrics = metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
-        // The vote that it leads by may still be on its way to the disk.
+        // The metrics may still show the previous vote while the leader's own is being written.
         let is_own = metrics.vote.leader_id.node_id == metrics.id;
         is_own.then(|| Led {
             group: *group,
@@ -95,13 +95,12 @@ pub fn say(network: &Network, to: NodeId) -> Vec<Led> {
     led.collect()
 }
 
-/// Whom a node voted for last in a group, and the last entry of its log.
+/// A replica's stored vote and last log ID.
 type Remembered = (Option<Vote>, Option<LogId>);
 
 impl Groups {
-    /// Asks these nodes what this one had acknowledged to them, and looks whether it is there. To be called before any group is
-    /// opened. Waits no longer than `patience` for them. Gives who leads which groups, and can commit something, as far as they
-    /// say.
+    /// Asks `others` what this node has acknowledged to them, and checks that its logs still have it. Call this before opening
+    /// any group. Waits at most `timeout`. Returns the reported leader of each group that has a quorum.
     ///
     /// # Errors
     /// [`StartError::RolledBack`].
@@ -121,7 +120,7 @@ impl Groups {
         for led in &all {
             self.compare(led)?;
         }
-        // Of two that think that they lead, the newer one does.
+        // If two nodes claim to lead a group, the newer vote wins.
         all.sort_by_key(|led| led.vote.leader_id);
         Ok(all
             .iter()
@@ -142,28 +141,28 @@ impl Groups {
             }),
             Ok(_) => Ok(()),
             Err(error) => {
-                // Opening the group says the same, and what follows from it.
+                // Opening the group will hit the same error and handle it.
                 tracing::debug!(group = led.group.0, %error, "cannot check the log against the leader for a rollback");
                 Ok(())
             }
         }
     }
 
-    /// Whom this node voted for last in a group that is not open, and the last entry that its log will have then. `None`: the
-    /// replica was being removed, which opening the group ends.
+    /// Returns the vote and last log ID that a closed group will have once opened. `None` if the replica was being removed,
+    /// which opening it completes.
     fn remembered(&self, group: GroupId) -> Result<Option<Remembered>, StorageError> {
         if self.log.note(group, Note::Leaving)?.is_some() {
             return Ok(None);
         }
         let shared = Arc::new(Shared::new(group));
         let log = GroupLog::open(self.log.clone(), group, Kept::Synced, shared)?;
-        // A log that was cut to install a snapshot is no shorter one: the snapshot is on the disk.
+        // A log truncated by an interrupted snapshot installation has lost nothing: the snapshot is staged on disk.
         let installed = snapshot::interrupted(&*self.log, &*self.state, group)?;
         Ok(Some((log.vote(), log.last()?.max(installed))))
     }
 }
 
-/// Asks until the node is connected and answers. One that does not understand the question says nothing.
+/// Requests a peer's reports, retrying until it is connected. Returns none if the peer does not support the request.
 async fn ask(network: &Network, node: NodeId, patience: Duration) -> Vec<Led> {
     loop {
         match network.ask(node, &Ask::Led, patience).await {
@@ -199,7 +198,7 @@ mod tests {
         assert!(knows.is_rolled_back(voted, entry(3, 8)));
         assert!(!knows.is_rolled_back(voted, entry(3, 9)));
         assert!(!knows.is_rolled_back(voted, entry(3, 10)));
-        // It is of an older leader, however long it is.
+        // A log that ends in an earlier term is older, whatever its length.
         assert!(knows.is_rolled_back(Some(Vote::new(2, 2)), entry(2, 20)));
     }
 
@@ -207,7 +206,7 @@ mod tests {
     fn who_followed_a_newer_leader_may_have_less() {
         let knows = led(3, entry(3, 9));
         assert!(!knows.is_rolled_back(Some(Vote::new(4, 1)), entry(3, 5)));
-        // Of two leaders of one term the node with the higher number is the newer one.
+        // Within one term, the leader with the higher node ID is the newer one.
         assert!(!knows.is_rolled_back(Some(Vote::new(3, 2)), entry(3, 5)));
     }
 

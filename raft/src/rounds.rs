@@ -1,11 +1,11 @@
-//! What many callers want at once is done once for all of them.
+//! Coalesces concurrent calls of an operation into shared executions, called rounds.
 
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-/// Callers that come while a round is under way share the next one.
+/// Runs one round at a time. Callers that arrive during a round share the next one.
 pub struct Rounds<T>(Mutex<Round<T>>);
 
 struct Round<T> {
@@ -27,7 +27,7 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         })))
     }
 
-    /// The outcome of a round that begins after this is called. `None`: it did not end.
+    /// Returns the result of a round that starts after this call, or `None` if it panicked or was cancelled.
     pub async fn join<R, F>(self: &Arc<Self>, round: R) -> Option<T>
     where
         R: Fn() -> F + Send + 'static,
@@ -45,7 +45,7 @@ impl<T: Clone + Send + 'static> Rounds<T> {
                 while let Some(callers) = rounds.begin() {
                     let outcome = round().await;
                     for caller in callers {
-                        // Whoever asked may have given up.
+                        // The caller may have stopped waiting.
                         let _ = caller.send(outcome.clone());
                     }
                 }
@@ -55,11 +55,11 @@ impl<T: Clone + Send + 'static> Rounds<T> {
     }
 }
 
-/// Rounds that are under way, until nobody waits.
+/// Guard held by the task that runs rounds until no caller is waiting.
 struct Running<T>(Option<Arc<Rounds<T>>>);
 
 impl<T> Running<T> {
-    /// Whom the next round is for; `None`: nobody waits, so there is none.
+    /// Takes the callers of the next round. Returns `None`, and marks the coalescer idle, if there are none.
     fn begin(&mut self) -> Option<Vec<oneshot::Sender<T>>> {
         let rounds = self.0.take()?;
         let mut state = rounds.lock();
@@ -72,8 +72,7 @@ impl<T> Running<T> {
 }
 
 impl<T> Drop for Running<T> {
-    /// It ends in the middle of a round, with the runtime or by a panic: nobody waits for the next one, and who comes later begins
-    /// anew.
+    /// If the task panics or is cancelled mid-round, fails the waiting callers and lets the next caller start a new task.
     fn drop(&mut self) {
         if let Some(rounds) = &self.0 {
             let mut state = rounds.lock();

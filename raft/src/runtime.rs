@@ -1,4 +1,4 @@
-//! The runtime that openraft works on: tokio, with the clocks of all groups of a node in step, and chance that is passed in.
+//! Openraft's async runtime: tokio with timers aligned across all groups of a node, and seeded randomness.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
@@ -9,33 +9,34 @@ use openraft::{AsyncRuntime, OptionalSend, TokioInstant, TokioRuntime};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-/// Clocks tick at multiples of this. Each group has one: where each ticked at times of its own, an idle node woke 500 times a
-/// second. Short against the time after which a leader counts as gone, and half of what lies between two heartbeats.
+/// Timers fire at multiples of this. With unaligned per-group timers, an idle node would wake 500 times per second. It is half
+/// the heartbeat interval, and small compared with the election timeout.
 const STEP: Duration = Duration::from_millis(60);
 
-/// Who sleeps for less does not wait for the next step: it is not a clock, but the end of a write that is passed on.
+/// Shorter sleeps are not aligned: openraft uses them to pass on write completions, not as timers.
 const SHORT: Duration = Duration::from_millis(1);
 
-/// Openraft waits for less than this for an answer to a heartbeat or a request for a vote. On a busy machine it comes later, and
-/// counts all the same: a leader whose followers are heard too late can not write, and is replaced.
+/// Lower bound on openraft's timeouts. Its own timeouts for heartbeats and votes are too short for a busy machine, where a
+/// leader would discard late responses, become unable to write, and be replaced.
 const PATIENCE: Duration = Duration::from_millis(600);
 
 tokio::task_local! {
-    /// What a task of a group draws from next.
+    /// The random generator state of a group's task.
     static SEED: Cell<u64>;
 }
 
-/// Runs what starts a group: all that its tasks draw by chance follows from `seed`, as far as they take turns in the same way.
+/// Runs `start` with a seed from which all tasks that it spawns derive their randomness. Equal seeds and scheduling give equal
+/// results.
 pub async fn seeded<F: Future>(seed: u64, start: F) -> F::Output {
     SEED.scope(Cell::new(seed), start).await
 }
 
-/// A seed that nobody can guess.
+/// Returns an unpredictable seed.
 pub fn entropy() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-/// The next number of this task. `None`: it belongs to no group.
+/// Returns the task's next random number, or `None` if the task belongs to no group.
 fn draw() -> Option<u64> {
     let next = |seed: &Cell<u64>| {
         // splitmix64
@@ -48,11 +49,11 @@ fn draw() -> Option<u64> {
     SEED.try_with(next).ok()
 }
 
-/// Tokio, whose sleepers that wait for a point in time wake together.
+/// The tokio runtime with `sleep_until` deadlines aligned, so that timers fire together.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
-/// When to wake who sleeps until a point in time.
+/// Returns the time at which a sleep until `at` actually ends.
 fn woken(now: TokioInstant, at: TokioInstant) -> TokioInstant {
     match at < now + SHORT {
         true => at,
@@ -60,7 +61,7 @@ fn woken(now: TokioInstant, at: TokioInstant) -> TokioInstant {
     }
 }
 
-/// The next step at or after a point in time.
+/// Rounds `at` up to the next multiple of `TIMER_STEP`.
 fn in_step(at: TokioInstant) -> TokioInstant {
     static ORIGIN: OnceLock<TokioInstant> = OnceLock::new();
     let origin = *ORIGIN.get_or_init(<TokioInstant as openraft::Instant>::now);

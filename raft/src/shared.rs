@@ -1,4 +1,4 @@
-//! What the parts of one group tell each other.
+//! State shared between the components of one group.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,7 +12,7 @@ use crate::floor::Followers;
 use crate::rest::Rest;
 use crate::types::NodeId;
 
-/// One group's counters and its end.
+/// One group's log positions, notifications and fatal error.
 #[derive(Debug)]
 pub struct Shared {
     group: GroupId,
@@ -21,23 +21,23 @@ pub struct Shared {
     applied_moved: Notify,
     /// Next entry to commit.
     committed: AtomicU64,
-    /// The first entry that is kept for other replicas.
+    /// The retention floor: the first index retained for other replicas.
     floor: AtomicU64,
-    /// Openraft was told to purge the entries below this index.
+    /// The index below which openraft has been asked to purge.
     purge_target: AtomicU64,
     pub is_stalled: AtomicBool,
     /// The entries below this index are committed, and their snapshot fits only in place of this replica.
     pub superseded_by: AtomicU64,
     /// The first index of the append that was last deferred for lack of space.
     pub deferred: AtomicU64,
-    /// For whom the log is kept, where this node leads.
+    /// Log retention for followers, used while this node is the leader.
     pub followers: Followers,
     pub rest: Rest,
-    /// Term and node of whoever made the last entry that was applied.
+    /// Term and node ID of the leader that created the last applied entry.
     applied_leader: Mutex<Option<(u64, NodeId)>>,
     leader_moved: Arc<Notify>,
     failure: OnceLock<StorageError>,
-    /// Told when enough was applied for a snapshot to be worth it.
+    /// Notified when a snapshot and purge are due.
     pub snapshot_due: Notify,
 }
 
@@ -91,7 +91,7 @@ impl Shared {
         *self.applied_leader.lock()
     }
 
-    /// Ends when an entry of another leader than before is applied, from the call on.
+    /// Completes the next time an entry from a different leader is applied, counting from this call.
     pub fn leader_applied(&self) -> OwnedNotified {
         self.leader_moved.clone().notified_owned()
     }
@@ -120,7 +120,7 @@ impl Shared {
         self.floor.load(Ordering::Acquire)
     }
 
-    /// The group can not go on. The first reason is kept and logged; the error is passed through in openraft's shape.
+    /// Records a fatal error and converts it for openraft. Only the first error is kept and logged.
     pub fn fail(&self, error: StorageError) -> std::io::Error {
         if self.failure.set(error.clone()).is_ok() {
             tracing::error!(group = self.group.0, %error, "stopping group after a fatal error");

@@ -1,4 +1,4 @@
-//! Making a group one of a single node: the last resort when most of its members are gone for ever.
+//! Forces a group down to a single voter, as a last resort after permanent loss of quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use crate::log_store::GroupLog;
 use crate::shared::Shared;
 use crate::types::{Entry, LeaderId, LogId, Membership, NodeId, Vote};
 
-/// Makes this node the only voter of a group that is not running. It has been [opened](crate::Groups::open): a snapshot that a
-/// crash interrupted is whole by then, and nothing comes behind what it lacks.
+/// Makes this node the only voter of a group that is not running. The group must have been [opened](crate::Groups::open), so
+/// that an interrupted snapshot installation is complete before anything is appended.
 ///
-/// What its log has is kept and counts as committed, also what was never acknowledged; what only the others had is lost. They
-/// must never take part in the group again: they know nothing of this, and would go on without it.
+/// The whole local log counts as committed, including unacknowledged entries. Entries that only other replicas had are lost.
+/// Those replicas must never rejoin: they are unaware of the change and would diverge.
 ///
-/// Returns the index behind the log's last entry before; `None`: nothing is known of the group here, and nothing was done.
+/// Returns the log's next index before the change, or `None`, without doing anything, if the group has no log here.
 ///
 /// # Errors
-/// The log can not be read or written.
+/// The log cannot be read or written.
 pub async fn make_sole(
     log: &Arc<dyn LogStore>,
     id: GroupId,
@@ -36,7 +36,7 @@ pub async fn make_sole(
     };
     let vote = log.note(id, Note::Vote)?;
     let voted = vote.and_then(|vote| codec::decode_vote(&vote).ok());
-    // Newer than all that the others may know.
+    // Use a term above any that this node has seen.
     let term = voted
         .map_or(0, |vote| vote.leader_id.term)
         .max(last.leader_id.term)
@@ -46,7 +46,7 @@ pub async fn make_sole(
         .map_err(|error| StorageError::Io(error.to_string()))?;
     let entry_id = LogId::new(LeaderId { term, node_id }, last.index + 1);
     let entry = Entry::new(entry_id, EntryPayload::Membership(membership));
-    // The vote first: a log may not be newer than what its node voted for.
+    // Write the vote first: a log must never be newer than its node's vote.
     let vote = codec::encode_vote(&Vote::new(term, node_id));
     finished(|done| log.set_note(id, Note::Vote, vote, done)).await?;
     let stored = StoredEntry {
@@ -59,11 +59,11 @@ pub async fn make_sole(
     Ok(Some(Some(last).next_index()))
 }
 
-/// Waits for the log's writer.
+/// Starts a log operation and awaits its completion.
 pub async fn finished(start: impl FnOnce(Done)) -> Result<(), StorageError> {
     let (done, result) = oneshot::channel();
     start(Box::new(move |outcome| {
-        // Nobody stops waiting for this.
+        // The receiver is gone only if the caller was cancelled.
         let _ = done.send(outcome);
     }));
     result

@@ -16,7 +16,7 @@ use crate::role;
 /// Much longer than an election.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The commit index of each group that is waiting, and since when it has not advanced.
+/// The commit index of each blocked group, and the time since which it has not advanced.
 #[derive(Default)]
 pub struct Stalls(BTreeMap<GroupId, (u64, Instant)>);
 
@@ -46,7 +46,7 @@ impl Stalls {
     }
 }
 
-/// What the group is waiting for, as far as this replica can tell.
+/// Returns the reason that the group cannot commit right now, as far as this replica can tell.
 fn obstacle(network: &Network, group: GroupId, member: &Member) -> Option<&'static str> {
     let own = *member.raft.node_id();
     let membership = member

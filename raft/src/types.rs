@@ -1,4 +1,4 @@
-//! openraft's types with ours in them.
+//! The openraft type configuration, and aliases for the resulting types.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::machine::Reply;
 
 openraft::declare_raft_types!(
-    /// Names every type that openraft lets its user choose.
+    /// This crate's type configuration for openraft.
     pub Types:
         D = Data,
         R = Reply,
@@ -25,7 +25,7 @@ pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 pub type Snapshot = openraft::type_config::alias::SnapshotOf<Types, ()>;
 pub type Raft = openraft::Raft<Types, crate::apply::Applier>;
 
-/// What was proposed.
+/// The opaque payload of a proposal.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Data(pub Bytes);
 

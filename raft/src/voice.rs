@@ -1,8 +1,8 @@
-//! Whether a leader says that it leads.
+//! Suppresses heartbeats when no quorum responds.
 //!
-//! Followers elect nobody else while they hear their leader, also where what they answer comes too late to count: then nobody
-//! can write. So a leader that is connected to a majority, and gets no answers of one, falls silent for a while. One whose
-//! followers wait for their disks does not: another one would have to wait as well.
+//! Followers hold no election while they receive heartbeats, even if their responses arrive too late to count and the leader
+//! cannot commit. So a leader that is connected to a quorum but gets no timely responses pauses its heartbeats. It does not
+//! pause if the followers are waiting for their disks, because any other leader would have to wait too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::peer::GroupNetwork;
 use crate::shared::Shared;
 use crate::types::Raft;
 
-/// A leader that no majority answered for this long falls silent, and speaks again after as long. That is longer than a busy
-/// machine stalls; openraft's `quorum_loss_probe_interval` would not wait for a second.
+/// After this long without a quorum acknowledgement, a leader pauses its heartbeats for the same time. It exceeds the stalls of
+/// a busy machine, whereas openraft's `quorum_loss_probe_interval` would react within a second.
 const HOPELESS: Duration = Duration::from_secs(3);
 
-/// A replica's own, should it lead.
+/// A replica's heartbeat suppression state. It has an effect only on a leader.
 pub struct Voice {
     raft: Raft,
     shared: Arc<Shared>,
     network: GroupNetwork,
-    /// Since when it leads, and is connected to a majority.
+    /// The time since which this node has been the leader and connected to a quorum.
     since: Option<TokioInstant>,
     is_silent: bool,
 }
@@ -40,7 +40,7 @@ impl Voice {
         }
     }
 
-    /// Falls silent or speaks again, if it is time. `true`: this is to be looked at again soon.
+    /// Pauses or resumes heartbeats as needed. Returns `true` if the caller should check again soon.
     pub fn check(&mut self) -> bool {
         let now = TokioInstant::now();
         let leads = self.leads_majority();
@@ -63,7 +63,7 @@ impl Voice {
         leads
     }
 
-    /// This node leads others, and is connected to so many that they are a majority.
+    /// Whether this node leads a group with other voters and is connected to a majority.
     fn leads_majority(&self) -> bool {
         let Some(network) = &self.network.network else {
             return false;

@@ -43,7 +43,7 @@ impl Window {
         self.state.lock()
     }
 
-    /// Forgets the measured rate: a new connection may take another path.
+    /// Resets the measured rate, because a new connection may take another path.
     pub fn reset(&self) {
         self.lock().size = 0;
     }

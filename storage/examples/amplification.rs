@@ -1,10 +1,10 @@
-//! What the log writes for each byte that it is given, by what becomes of the bytes later.
+//! Measures the log's write amplification under several retention patterns.
 //!
-//! `cargo run --release -p mainstem-storage --example amplification -- <folder> [queue|mixed|kv]... [--gb 6]`
+//! `cargo run --release -p mainstem-storage --example amplification -- <dir> [queue|mixed|kv]... [--gb 6]`
 //!
-//! - `queue`: 24 groups round robin in frames of 64 KiB; a quarter of all that is written is kept, the newest.
-//! - `mixed`: records of 1 KiB, 16 an entry; one in ten is kept for ever, the others until 1 GB more is written.
-//! - `kv`: records of 1 KiB, 16 an entry; keys are overwritten at random. A tenth of all that is written stays live.
+//! - `queue`: 24 groups write 64 KiB frames in turn. The newest quarter of the total is retained.
+//! - `mixed`: 1 KiB records, 16 per entry. One in ten is kept forever, and the others expire after 1 GB of further writes.
+//! - `kv`: 1 KiB records, 16 per entry, overwriting random keys. A tenth of the total stays live.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a program that measures")]
 
@@ -21,13 +21,13 @@ const GROUPS: u32 = 24;
 const RECORD: usize = 1 << 10;
 const RECORDS: usize = 16;
 const MB: u64 = 1 << 20;
-/// The log is purged this far behind its end: what a group's snapshot leaves.
+/// Distance between the purge point and the end of the log, as left by a group's snapshots.
 const UNPURGED: u64 = 128 * MB;
 const CLEAN_EVERY: u64 = 128 * MB;
-/// Batches that are written at the same time.
+/// Maximum concurrent appends.
 const IN_FLIGHT: usize = 2;
 
-/// A generator that gives the same numbers again.
+/// A deterministic xorshift generator.
 struct Numbers(u64);
 
 impl Numbers {
@@ -48,7 +48,7 @@ impl Numbers {
     }
 }
 
-/// Which records of which entries are needed.
+/// One bit mask per entry, marking its live records.
 #[derive(Default)]
 struct Needed(Mutex<Vec<u16>>);
 
@@ -65,7 +65,7 @@ impl Liveness for Needed {
 
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {
         let mask = *self.0.lock().get(index as usize)?;
-        // The entry's own header is its mask, as it was when it was stripped last.
+        // An entry starts with the mask of the records that it still contains.
         let had = u16::from_le_bytes([entry[0], entry[1]]);
         let mut stripped = BytesMut::from(&mask.to_le_bytes()[..]);
         let mut at = 2;
@@ -79,7 +79,7 @@ impl Liveness for Needed {
     }
 }
 
-/// A store under load, with what is in flight.
+/// A store under load, and its appends in flight.
 struct Load {
     storage: Storage,
     done: mpsc::Receiver<()>,
@@ -116,7 +116,7 @@ impl Load {
         &*self.storage.log
     }
 
-    /// Appends, and waits while too much is in flight.
+    /// Starts an append without waiting for it.
     fn append(&mut self, group: GroupId, entries: Vec<Entry>) {
         self.written += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         let tell = self.tell.clone();
@@ -195,7 +195,7 @@ fn queue(folder: &Path, total: u64) {
     load.report("queue", folder, kept);
 }
 
-/// Entries of many records, of one group.
+/// A workload that writes multi-record entries to one group.
 struct Records {
     load: Load,
     needed: Arc<Needed>,
@@ -215,7 +215,7 @@ impl Records {
         }
     }
 
-    /// Four entries, all records live.
+    /// Appends four entries whose records are all live.
     fn append(&mut self) {
         let entries = (0..4).map(|k| {
             let mut data = BytesMut::from(&u16::MAX.to_le_bytes()[..]);
@@ -280,7 +280,7 @@ fn kv(folder: &Path, total: u64) {
     records.report("kv", folder);
 }
 
-/// Bytes that the process wrote, and pages that it made dirty, as the kernel counts.
+/// Returns the kernel's counts of bytes written by this process, and of bytes in the pages that it dirtied.
 fn process_writes() -> [u64; 2] {
     let io = std::fs::read_to_string("/proc/self/io").unwrap();
     ["wchar: ", "write_bytes: "].map(|name| {

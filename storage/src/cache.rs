@@ -1,4 +1,4 @@
-//! Frames that were read from disk.
+//! Cache of log frames read from disk.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,10 +7,10 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::frame::Frame;
 use crate::log::GroupId;
 
-/// Group, segment, generation of the group, first index.
+/// Group, segment, the group's truncation generation, and the frame's first index.
 type Key = (GroupId, u64, u64, u64);
 
-/// A byte-bounded cache. What was not used since it was last in line goes first.
+/// A cache limited in bytes, with second-chance (CLOCK) eviction.
 pub struct FrameCache {
     bound: usize,
     frames: Mutex<Frames>,
@@ -36,12 +36,11 @@ impl FrameCache {
         }
     }
 
-    /// Bytes that it holds at most.
     pub fn bound(&self) -> usize {
         self.bound
     }
 
-    /// The frame of a segment that covers an index, as it was found in a generation of the group.
+    /// Returns the cached frame that covers `index` in this segment and truncation generation.
     pub fn get(&self, group: GroupId, segment: u64, generation: u64, index: u64) -> Option<Frame> {
         let mut frames = self.lock();
         let range = (group, segment, generation, 0)..=(group, segment, generation, index);

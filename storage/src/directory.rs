@@ -1,19 +1,20 @@
-//! Where the entries of a group are: runs of indexes, each in one segment. RAM grows with segments, not with entries.
+//! The segment index: maps runs of a group's log indexes to segments. Its memory grows with the number of segments, not of
+//! entries.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Set in the number of a segment whose entries were copied there by cleaning.
+/// Flag in the number of a cold segment, which holds entries copied by the cleaner.
 pub const COLD: u64 = 1 << 63;
 
-/// Consecutive indexes of one group in one segment. Of those below the group's purge point some may be absent, as they are
-/// in a cold segment.
+/// Consecutive indexes of one group in one segment. Entries below the group's purge point may be absent, as is common in cold
+/// segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub first: u64,
     pub last: u64,
     pub segment: u64,
-    /// What it takes in the segment, about.
+    /// Approximate size on disk.
     pub bytes: u64,
 }
 
@@ -27,24 +28,24 @@ impl Run {
     }
 }
 
-/// The runs of a group, in order and without overlap.
+/// A group's runs, ordered and non-overlapping.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Runs(BTreeMap<u64, Run>);
 
 impl Runs {
-    /// The run that an index is in.
+    /// Returns the run that contains `index`.
     pub fn find(&self, index: u64) -> Option<Run> {
         let (_, run) = self.0.range(..=index).next_back()?;
         (index <= run.last).then_some(*run)
     }
 
-    /// The run that an index is in, or else the next one.
+    /// Returns the run that contains `index`, or else the next run.
     pub fn from(&self, index: u64) -> Option<Run> {
         let after = || self.0.range(index..).next().map(|(_, run)| *run);
         self.find(index).or_else(after)
     }
 
-    /// The index after the last one.
+    /// One past the last index.
     pub fn next(&self) -> Option<u64> {
         self.0.last_key_value().map(|(_, run)| run.last + 1)
     }
@@ -53,7 +54,7 @@ impl Runs {
         self.0.values()
     }
 
-    /// About how many bytes a range of indexes takes.
+    /// Approximate size of the entries in a range.
     pub fn bytes(&self, range: Range<u64>) -> u64 {
         let from_the_end = self.0.range(..range.end).rev().map(|(_, run)| run);
         from_the_end
@@ -63,7 +64,7 @@ impl Runs {
             .sum()
     }
 
-    /// Adds what was appended: behind all others, in the segment that is written to.
+    /// Adds entries appended to the active segment, extending the last run if possible.
     pub fn append(&mut self, run: Run) {
         if let Some(mut last) = self.0.last_entry()
             && last.get().segment == run.segment
@@ -77,7 +78,7 @@ impl Runs {
         self.insert(run);
     }
 
-    /// Adds a run; the newer one wins where two overlap.
+    /// Adds a run, replacing any overlapping parts of existing runs.
     pub fn insert(&mut self, run: Run) {
         self.cut(run.range());
         self.0.insert(run.first, run);
@@ -102,7 +103,7 @@ impl Runs {
         }
     }
 
-    /// The indexes of a range that are in no run.
+    /// Returns the parts of `range` that no run covers.
     pub fn gaps(&self, range: Range<u64>) -> Vec<Range<u64>> {
         let mut gaps = Vec::new();
         let mut next = range.start;
@@ -121,7 +122,6 @@ impl Runs {
         gaps
     }
 
-    /// The runs in a segment.
     pub fn of_segment(&self, segment: u64) -> Vec<Run> {
         self.0
             .values()
@@ -130,8 +130,8 @@ impl Runs {
             .collect()
     }
 
-    /// Makes one run of those that follow each other in a segment, with nothing but purged indexes, which are absent,
-    /// between them. So there are not more runs than segments, however often their entries move.
+    /// Merges neighboring runs in a segment if only purged, absent indexes lie between them. This keeps the number of runs from
+    /// growing as the cleaner moves entries.
     pub fn merge(&mut self, segment: u64, purged: u64) {
         let mut merged: Vec<Run> = Vec::new();
         for run in self.0.values() {
@@ -151,7 +151,7 @@ impl Runs {
     }
 }
 
-/// A part of a run, with the part of its bytes.
+/// Returns part of a run, with a proportional share of its bytes.
 fn share(run: &Run, part: Range<u64>) -> Option<Run> {
     if part.is_empty() {
         return None;
@@ -236,7 +236,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a map from index to segment.
+        /// Compares against a model that maps each index to its segment.
         #[test]
         fn the_newest_run_wins(ops in prop::collection::vec((0u64..60, 1u64..20, any::<bool>()), 0..30)) {
             let mut runs = Runs::default();

@@ -1,4 +1,4 @@
-//! Looking at a store that nobody has open.
+//! Offline integrity check of a store.
 
 use std::fmt;
 use std::ops::Range;
@@ -14,15 +14,15 @@ use crate::rocks::salvage::check_ended;
 use crate::rocks::state::RocksState;
 use crate::rocks::verify::{Extent, verify};
 
-/// Something that is not as it was written.
+/// One instance of corruption.
 #[derive(Clone, Debug)]
 pub struct Damage {
     pub error: StorageError,
-    /// The entries that are gone, if it is known which.
+    /// The lost entries, if they are known.
     pub lost: Option<(GroupId, Range<u64>)>,
 }
 
-/// What was found.
+/// The result of a check: the amounts read and the corruption found.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     pub groups: u64,
@@ -73,10 +73,10 @@ impl fmt::Display for Report {
     }
 }
 
-/// Reads everything in a data folder and checks it. Nothing is changed.
+/// Reads and verifies everything in a data directory, without changing it.
 ///
 /// # Errors
-/// The folder is in use, or holds no store. Damage is no error, but what the report is about.
+/// The directory is in use or holds no store. Corruption is not an error: it is listed in the report.
 pub fn check(folder: &Path, options: &Options) -> Result<Report, StorageError> {
     let folder = Folder::existing(folder)?;
     let _lock = folder.lock()?;

@@ -1,32 +1,32 @@
-//! What the store takes from the world around it: the time, and what the disk says about itself.
+//! The store's injectable environment: the clock and disk statistics.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A clock that never goes back.
+/// A monotonic clock.
 pub trait Clock: Send + Sync + 'static {
-    /// Nanoseconds since some fixed moment.
+    /// Nanoseconds since an arbitrary fixed origin.
     fn now_ns(&self) -> u64;
 }
 
-/// What this process can still write to a disk.
+/// The disk capacity still available to this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Free {
     pub bytes: u64,
-    /// Files that can still be made.
+    /// Available inodes.
     pub files: u64,
 }
 
-/// Facts about the disk that holds a folder.
+/// Statistics of the file system that holds a directory.
 pub trait Disk: Send + Sync + 'static {
     fn free(&self, folder: &Path) -> io::Result<Free>;
-    /// Bytes of the whole disk, free or not.
+    /// Total size of the file system.
     fn size_bytes(&self, folder: &Path) -> io::Result<u64>;
 }
 
-/// The world as the store sees it.
+/// The clock and disk statistics that a store uses.
 #[derive(Clone)]
 pub struct Env {
     pub clock: Arc<dyn Clock>,
@@ -34,7 +34,7 @@ pub struct Env {
 }
 
 impl Default for Env {
-    /// This machine.
+    /// Uses the system's clock and file system.
     fn default() -> Env {
         Env {
             clock: Arc::new(SystemClock(Instant::now())),
@@ -64,7 +64,7 @@ impl Disk for SystemDisk {
         let stat = rustix::fs::statvfs(folder)?;
         Ok(Free {
             bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
-            // Some file systems make room for files as they come, and say that there are none.
+            // File systems that allocate inodes dynamically report a total of zero.
             files: if stat.f_files == 0 {
                 u64::MAX
             } else {

@@ -1,23 +1,23 @@
-//! How many files a store may have open at once.
+//! The store's file descriptor budget.
 
 use rustix::process::{Resource, getrlimit};
 
-/// Databases of a store: the log, what cleaning kept of it, the state.
+/// RocksDB databases per store: `log`, `cold` and `state`.
 const DATABASES: u64 = 3;
 
-/// Files of a database that are open besides its tables: logs, manifest, lock, folders, and what is being written.
+/// Descriptors that a database needs besides its tables: WALs, manifest, lock, directories and files being written.
 const OTHERS: u64 = 13;
 
-/// Tables of a database that are open at least, and at most.
+/// Minimum and maximum open tables per database.
 const TABLES: std::ops::RangeInclusive<u64> = 20..=512;
 
-/// How many of the files that the process may have open (`limit`) the store takes, at most. Whoever opens files for others,
-/// such as connections, leaves it these. They are a quarter of all, within bounds.
+/// Returns the store's share of the process's descriptor `limit`: a quarter, within fixed bounds. Other users, such as
+/// connections, must leave this many free.
 pub const fn open_files(limit: u64) -> u64 {
     (tables(limit) + OTHERS) * DATABASES
 }
 
-/// Tables that a database may keep open in this process.
+/// Maximum open tables per database, given this process's limit.
 pub(crate) fn open_tables() -> i32 {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     i32::try_from(tables(limit)).unwrap_or(i32::MAX)

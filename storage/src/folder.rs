@@ -1,4 +1,4 @@
-//! The data folder: what is in it, and whose it is.
+//! The data directory: its layout, format marker and lock.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -9,37 +9,37 @@ use rustix::io::Errno;
 
 use crate::log::StorageError;
 
-/// What stands in the file `FORMAT`.
+/// Contents of the `FORMAT` file.
 const FORMAT: &str = "mainstem data, format 1\n";
 
-/// A data folder.
+/// The path of a data directory.
 #[derive(Clone, Debug)]
 pub struct Folder(PathBuf);
 
-/// Keeps other processes out until it is dropped.
+/// Excludes other processes from the data directory until dropped.
 #[derive(Debug)]
 pub struct Lock(File);
 
 impl Drop for Lock {
-    /// Closing is not enough: a process that is being started has the file open too, until it runs its own program.
+    /// Unlocks explicitly. Closing is not enough, because a forked child shares the descriptor until it calls `exec`.
     fn drop(&mut self) {
         let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
     }
 }
 
-/// A store was made in the folder, or of what was, something is left.
+/// Whether the directory holds a store, or the remains of one.
 pub fn has_store(path: &Path) -> bool {
     path.join("FORMAT").exists() || Folder(path.into()).has_data()
 }
 
 impl Folder {
-    /// The folder; it is made when it is not there.
+    /// Opens the directory, creating it if necessary.
     pub fn open(path: &Path) -> Result<Folder, StorageError> {
         fs::create_dir_all(path).map_err(|error| failed(path, &error))?;
         Ok(Folder(path.into()))
     }
 
-    /// A folder that must be there.
+    /// Opens a directory that must already hold a store.
     pub fn existing(path: &Path) -> Result<Folder, StorageError> {
         let folder = Folder(path.into());
         if folder.is_new()? {
@@ -76,7 +76,7 @@ impl Folder {
         self.0.join("watermark")
     }
 
-    /// Takes the folder for this process.
+    /// Locks the directory for this process.
     pub fn lock(&self) -> Result<Lock, StorageError> {
         let path = self.0.join("lock");
         let file = OpenOptions::new()
@@ -92,7 +92,7 @@ impl Folder {
         }
     }
 
-    /// Whether nothing was ever completely made here. An unknown format, or data without one, is an error.
+    /// Whether the store has never been fully initialized. An unknown format, or data without a `FORMAT` file, is an error.
     pub fn is_new(&self) -> Result<bool, StorageError> {
         let path = self.0.join("FORMAT");
         match fs::read_to_string(&path) {
@@ -115,7 +115,7 @@ impl Folder {
         }
     }
 
-    /// Says that all is there. Durable when it returns, and so are the folder's entries.
+    /// Writes the `FORMAT` file, which marks initialization as complete, and syncs it and the directory.
     pub fn complete(&self) -> Result<(), StorageError> {
         let path = self.0.join("FORMAT");
         let written = || -> io::Result<()> {
@@ -126,7 +126,7 @@ impl Folder {
             File::open(&self.0)?.sync_all()?;
             fs::rename(&new, &path)?;
             File::open(&self.0)?.sync_all()?;
-            // Folders above may have been made with it. What can not be opened was there before.
+            // Parent directories may be new too. Any that cannot be opened must have existed before.
             let above = self
                 .0
                 .ancestors()
@@ -140,7 +140,7 @@ impl Folder {
         written().map_err(|error| failed(&path, &error))
     }
 
-    /// Whether a database has more than what an interrupted first start leaves.
+    /// Whether a database has table files, which an interrupted first start never leaves.
     fn has_data(&self) -> bool {
         let files = self
             .databases()
@@ -151,7 +151,7 @@ impl Folder {
     }
 }
 
-/// Whether something that was written can not be read any more: a sector, a block or a node of the file system.
+/// Whether the error indicates unreadable media or file system corruption.
 pub fn is_unreadable(error: &io::Error) -> bool {
     const ERRORS: [Errno; 5] = [
         Errno::IO,

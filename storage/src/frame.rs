@@ -1,12 +1,12 @@
-//! A frame: entries of one group that were written together, as one value of the log.
+//! Frames: entries of one group that were written together, stored as one RocksDB value.
 //!
 //! ```text
 //! key    segment u64 BE, group u32 BE, first index u64 BE
 //! value  version u8 = 1, 0 u8, 0 u16, count u32, count x end u32, data, CRC32C u32        (little-endian)
 //! ```
-//! Entry `first + k` is the data from end `k - 1` to end `k`. Bit 31 of an end says that the entry is not there: it was
-//! cleaned away. The checksum covers the group, the first index and the value before it, so that a frame at another's
-//! place is found out.
+//!
+//! Entry `first + k` is the data between end offsets `k - 1` and `k`. Bit 31 of an end offset marks an entry that was cleaned
+//! away. The checksum also covers the group and the first index, so a frame stored under the wrong key is detected.
 
 use bytes::Bytes;
 
@@ -17,16 +17,15 @@ const HEADER: usize = 8;
 const CHECKSUM: usize = 4;
 const ABSENT: u32 = 1 << 31;
 
-/// Length of a frame's key.
 pub const KEY: usize = 20;
 
-/// What an entry costs in a frame besides its bytes.
+/// Bytes per entry in a frame, in addition to its data.
 pub const ENTRY_OVERHEAD: usize = 4;
 
-/// What a frame costs on disk besides its entries, about.
+/// Approximate bytes per frame on disk, in addition to its entries.
 pub const FRAME_OVERHEAD: usize = HEADER + CHECKSUM + KEY + 32;
 
-/// The place of a frame. Keys are in the order of segment, group, first index.
+/// Builds a frame's key. Keys sort by segment, group and first index.
 pub fn key(segment: u64, group: GroupId, first: u64) -> [u8; KEY] {
     let mut key = [0; KEY];
     key[..8].copy_from_slice(&segment.to_be_bytes());
@@ -35,7 +34,7 @@ pub fn key(segment: u64, group: GroupId, first: u64) -> [u8; KEY] {
     key
 }
 
-/// Takes a key apart; `None`: it is none.
+/// Parses a key into segment, group and first index. Returns `None` if it is malformed.
 pub fn parse_key(key: &[u8]) -> Option<(u64, GroupId, u64)> {
     let segment = u64::from_be_bytes(key.get(..8)?.try_into().ok()?);
     let group = u32::from_be_bytes(key.get(8..12)?.try_into().ok()?);
@@ -50,7 +49,7 @@ fn checksum(group: GroupId, first: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&place), body)
 }
 
-/// Writes a frame into `out`, replacing what is there. All entries together are shorter than 2 GiB.
+/// Encodes a frame into `out`, replacing its contents. The entries must total less than 2 GiB.
 pub fn encode(group: GroupId, first: u64, entries: &[Option<Bytes>], out: &mut Vec<u8>) {
     out.clear();
     let data: usize = entries.iter().flatten().map(Bytes::len).sum();
@@ -75,7 +74,7 @@ pub fn encode(group: GroupId, first: u64, entries: &[Option<Bytes>], out: &mut V
     out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// A frame whose checksum was right.
+/// A frame with a verified checksum.
 #[derive(Clone, Debug)]
 pub struct Frame {
     first: u64,
@@ -84,7 +83,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Checks a value; the error says what is wrong with it.
+    /// Verifies a stored value's checksum and structure.
     pub fn decode(group: GroupId, first: u64, value: Bytes) -> Result<Frame, &'static str> {
         let body_len = value.len().checked_sub(CHECKSUM).ok_or("truncated frame")?;
         let (body, sum) = value.split_at(body_len);
@@ -121,12 +120,12 @@ impl Frame {
         self.first
     }
 
-    /// The index after the last one.
+    /// One past the frame's last index.
     pub fn next(&self) -> u64 {
         self.first + u64::from(self.count)
     }
 
-    /// Bytes of RAM, about.
+    /// Approximate memory usage in bytes.
     pub fn size(&self) -> usize {
         self.value.len() + FRAME_OVERHEAD
     }
@@ -135,7 +134,7 @@ impl Frame {
         (self.first..self.next()).contains(&index)
     }
 
-    /// An entry, as a slice of the frame; `None`: it is not there.
+    /// Returns an entry without copying it, or `None` if it is absent.
     pub fn get(&self, index: u64) -> Option<Bytes> {
         if !self.covers(index) {
             return None;

@@ -1,4 +1,4 @@
-//! One group's log as it is in RAM: bounds, the recent entries, and where the others are.
+//! The in-memory state of one group's log: its bounds, its recent entries, and the location of the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -12,56 +12,56 @@ use crate::directory::{Run, Runs};
 use crate::log::{Bounds, GroupId, Kept, Liveness, Note};
 use crate::pins::Pins;
 
-/// Entries in memory that are looked at to tell how many bytes a range of them takes.
+/// Entries sampled to estimate the size of a range in an in-memory group.
 const SAMPLES: u64 = 1024;
-/// Notes a group has at most.
+/// Maximum notes per group.
 const NOTES: usize = 8;
 
-/// A group.
+/// One group's log.
 pub struct Group {
     pub id: GroupId,
     kept: AtomicU8,
-    /// Held from changing the state until the change is in the writer's queue, so that both have the same order. The
-    /// writer never takes it.
+    /// Held from a state change until its operation is queued for the writer, so that both happen in the same order. The writer
+    /// never takes it.
     pub order: Mutex<()>,
     state: Mutex<State>,
     liveness: Mutex<Option<Arc<dyn Liveness>>>,
     pub pins: Pins,
 }
 
-/// What changes.
+/// The mutable state of a group's log.
 #[derive(Default)]
 pub struct State {
     pub first: u64,
     pub next: u64,
-    /// The index after the last one that is on disk, also if a truncation that is on its way takes it away.
+    /// One past the last index on disk, including entries that a pending truncation will remove.
     pub written: u64,
-    /// Where the truncations cut that are handed over and not written yet. A reset cuts at 0.
+    /// Start indexes of the truncations queued for the writer. A reset counts as a truncation at 0.
     cuts: VecDeque<u64>,
-    /// The resets among them: while there are any, the runs are those of a log that is gone.
+    /// Resets queued for the writer. While there are any, `runs` describes the obsolete log.
     resets: u32,
-    /// The first index below `first` at which an entry can still be restored.
+    /// The lowest index at which an entry may still be restored.
     pub restored: u64,
-    /// Grows whenever runs are cut off: a frame that was found before may hold what is gone.
+    /// Incremented on each truncation, to invalidate cached frames that may contain removed entries.
     pub generation: u64,
-    /// Changed by the writer alone.
+    /// Only the writer changes this.
     pub runs: Runs,
     tail: VecDeque<Bytes>,
-    /// All entries of a memory group.
+    /// All entries of an in-memory group.
     memory: BTreeMap<u64, Bytes>,
     notes: [Option<Bytes>; NOTES],
 }
 
-/// Where an entry is.
+/// The location of an entry.
 #[derive(Debug)]
 pub enum Place {
     Here(Bytes),
-    /// In the part of a run that is not in RAM, in this generation.
+    /// In this run's segment, as of the given truncation generation.
     In(Run, u64),
     Nowhere,
 }
 
-/// A group as it is found on disk.
+/// A group's log as recovered from disk.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     pub first: u64,
@@ -70,14 +70,14 @@ pub struct Found {
 }
 
 impl Found {
-    /// The index after the last entry, or the first one to come.
+    /// The next index to append.
     pub fn next(&self) -> u64 {
         self.runs.next().unwrap_or(0).max(self.first)
     }
 }
 
 impl Group {
-    /// A group with what was found of it. Its entries are kept [`Kept::Synced`] until told otherwise.
+    /// Creates a group from its recovered state. It counts as [`Durability::Synced`] until it is opened.
     pub fn new(id: GroupId, found: Found) -> Group {
         let next = found.next();
         let below = found.runs.iter().filter(|run| run.first < found.first);
@@ -104,7 +104,7 @@ impl Group {
         }
     }
 
-    /// `None`: nobody opened the group yet.
+    /// The group's durability, or `None` if it has not been opened.
     pub fn opened(&self) -> Option<Kept> {
         match self.kept.load(Ordering::Acquire) {
             0 => None,
@@ -152,7 +152,7 @@ impl Group {
 }
 
 impl State {
-    /// Takes entries in; returns their first index.
+    /// Appends entries in memory and returns their first index.
     pub fn append(&mut self, entries: impl IntoIterator<Item = Bytes>, kept: Kept) -> u64 {
         let first = self.next;
         for data in entries {
@@ -173,12 +173,12 @@ impl State {
         self.next - self.tail.len() as u64
     }
 
-    /// The index after the last one that is on disk and stays there.
+    /// One past the last index that is on disk and not subject to a pending truncation.
     pub fn durable(&self) -> u64 {
         self.cuts.iter().copied().fold(self.written, u64::min)
     }
 
-    /// Forgets the tail up to `last`, as far as it is on disk: others may have been appended at these indexes since.
+    /// Evicts the tail up to `last`. Stops at the durable index, because these indexes may have been truncated and reused.
     pub fn evict(&mut self, last: u64) {
         let end = self.durable().min(last.saturating_add(1));
         while self.tail_first() < end && self.tail.pop_front().is_some() {}
@@ -203,7 +203,7 @@ impl State {
         }
     }
 
-    /// The first entry at or behind an index that may be there, and where it is.
+    /// Returns the first index at or after `index` that may have an entry, and its location.
     pub fn place_from(&self, index: u64) -> Option<(u64, Place)> {
         if let Some((index, data)) = self.memory.range(index..).next() {
             return Some((*index, Place::Here(data.clone())));
@@ -220,7 +220,7 @@ impl State {
         }
     }
 
-    /// About how many bytes the entries of a range take.
+    /// Approximate size of the entries in a range.
     pub fn bytes(&self, range: Range<u64>) -> u64 {
         if self.memory.is_empty() {
             return self.runs.bytes(range);
@@ -234,7 +234,7 @@ impl State {
     }
 
     fn in_run(&self, mut run: Run) -> Place {
-        // What is behind was cut off, if it is not the same: the writer is not there yet.
+        // From the start of the tail on, the run may hold truncated entries that the writer has not removed yet.
         run.last = run.last.min(self.tail_first() - 1);
         Place::In(run, self.generation)
     }
@@ -251,44 +251,45 @@ impl State {
         self.first = self.first.min(from);
     }
 
-    /// A truncation is handed to the writer.
+    /// Records a truncation queued for the writer.
     pub fn begin_cut(&mut self, from: u64) {
         self.cuts.push_back(from);
     }
 
-    /// Forgets everything; the log goes on at `next`.
+    /// Drops all entries. The log continues at `next`.
     pub fn reset(&mut self, next: u64) {
         self.tail.clear();
         self.memory.clear();
         (self.first, self.next, self.restored) = (next, next, 0);
     }
 
-    /// A reset is handed to the writer.
+    /// Records a reset queued for the writer.
     pub fn begin_reset(&mut self) {
         self.cuts.push_back(0);
         self.resets += 1;
     }
 
-    /// The oldest reset that was handed over is on disk.
+    /// Completes the oldest pending reset, which is now on disk.
     pub fn end_reset(&mut self, next: u64) {
         self.resets -= 1;
         self.written = next;
         self.end_cut(Runs::default());
     }
 
-    /// Takes restored entries of a memory group in.
+    /// Inserts a restored entry of an in-memory group.
     pub fn restore_in_memory(&mut self, index: u64, data: Bytes) {
         self.memory.insert(index, data);
     }
 
-    /// The oldest truncation that was handed over is on disk, and these runs are what is left.
+    /// Completes the oldest pending truncation, which is now on disk. `runs` are the remaining runs.
     pub fn end_cut(&mut self, runs: Runs) {
         self.cuts.pop_front();
         self.generation += 1;
         self.runs = runs;
     }
 
-    /// Moves the log's begin; behind its end, the log is empty and goes on there, and what is between can be restored.
+    /// Advances the start of the log. If `first` is beyond the end, the log becomes empty and continues there, and the skipped
+    /// indexes can be restored.
     pub fn purge(&mut self, first: u64) {
         if first > self.first {
             (self.first, self.restored) = (first, first.min(self.next));
@@ -303,14 +304,14 @@ impl State {
         self.notes.get(note as usize).cloned().flatten()
     }
 
-    /// Sets a note, or removes it.
+    /// Sets a note, or removes it if `value` is `None`.
     pub fn set_note(&mut self, note: Note, value: Option<Bytes>) {
         if let Some(place) = self.notes.get_mut(note as usize) {
             *place = value;
         }
     }
 
-    /// The purged entries of a memory group.
+    /// Returns up to `limit` purged entries of an in-memory group, starting at `from`.
     pub fn purged_in_memory(&self, from: u64, limit: usize) -> Vec<(u64, Bytes)> {
         let purged = self.memory.range(from.min(self.first)..self.first).take(limit);
         purged.map(|(index, data)| (*index, data.clone())).collect()
@@ -323,7 +324,7 @@ impl State {
         }
     }
 
-    /// What a clipped range holds.
+    /// Limits a range to the end of the log.
     pub fn clip(&self, range: Range<u64>) -> Range<u64> {
         range.start..range.end.min(self.next)
     }

@@ -1,6 +1,6 @@
-//! Read-only checks that the start and `doctor` share.
+//! Read-only checks shared by startup and `doctor`.
 //!
-//! They run before anything is opened for writing, because RocksDB then discards whatever it takes for a torn write.
+//! They run before anything is opened for writing, because RocksDB then discards whatever looks like a torn write.
 
 use crate::folder::{Folder, damaged};
 use crate::group::Found;
@@ -14,13 +14,13 @@ use crate::rocks::verify::{Extent, verify};
 use crate::state::StateStore;
 use crate::watermark::{Databases, Marks, Watermark};
 
-/// A start reads a state up to this size in full. A larger one would delay it by seconds, and is verified as it is used.
+/// Startup fully verifies a state up to this size. A larger one would take seconds, so it is verified as it is read.
 const VERIFIED_STATE_BYTES: u64 = 64 << 20;
 
-/// Compares a group's rows with the bounds of its log. Only their owner can read the rows.
+/// Checks a group's rows against the bounds of its log. The caller supplies it, because rows are opaque to this crate.
 pub type CheckGroup = fn(&dyn StateStore, GroupId, Bounds) -> Result<(), Mismatch>;
 
-/// Which of the two has lost something.
+/// An inconsistency between a group's state and log. The variant names the side that lost data.
 #[derive(Debug)]
 pub enum Mismatch {
     State(String),
@@ -30,8 +30,8 @@ pub enum Mismatch {
     },
 }
 
-/// Returns what the log holds, and damage that allows only reading. Damage that allows nothing is an error. Purged entries are
-/// verified when they are read.
+/// Returns the recovered log, and any corruption that still allows read-only use. Worse corruption is an error. Purged entries
+/// are not verified until they are read.
 pub fn inspect(
     folder: &Folder,
     options: &Options,
@@ -75,7 +75,7 @@ pub fn check_manifests(folder: &Folder, databases: &Databases) -> Result<(), Sto
         .try_for_each(|(mark, path)| mark.check(&path))
 }
 
-/// Verifies the snapshot pieces that interrupted installations need. Their keys begin with the group.
+/// Verifies the staged snapshot chunks that interrupted installations need. Their keys start with the group ID.
 pub fn check_staged(state: &RocksState, recovered: &Recovered) -> Result<(), StorageError> {
     for (group, found) in &recovered.groups {
         if found
@@ -91,7 +91,7 @@ pub fn check_staged(state: &RocksState, recovered: &Recovered) -> Result<(), Sto
     Ok(())
 }
 
-/// Durable writes that the log no longer has.
+/// Reports durable writes that the log no longer has.
 pub fn missing_writes(
     folder: &Folder,
     db: &LogDb,
@@ -116,14 +116,14 @@ pub fn missing_writes(
         .collect()
 }
 
-/// Groups whose rows and log do not fit together.
+/// Reports groups whose rows and log are inconsistent.
 pub fn mismatches(
     folder: &Folder,
     state: &RocksState,
     recovered: &Recovered,
     options: &Options,
 ) -> Vec<StorageError> {
-    // An interrupted installation or removal is finished when its group is opened.
+    // Skip groups with an interrupted installation or removal, which is completed when they are opened.
     let is_settled = |found: &Found| {
         found
             .notes
@@ -152,7 +152,7 @@ pub fn mismatches(
         .collect()
 }
 
-/// A log that ends before what was durable.
+/// Reports the first group whose log ends before its watermark.
 fn shorter(recovered: &Recovered, marks: &Marks) -> Option<StorageError> {
     let next = |group: &GroupId| recovered.groups.get(group).map_or(0, Found::next);
     let mut short = marks.iter().filter(|(group, mark)| next(group) < **mark);
@@ -163,7 +163,7 @@ fn shorter(recovered: &Recovered, marks: &Marks) -> Option<StorageError> {
     })
 }
 
-/// A log that misses something in between.
+/// Reports the first group whose log has a gap.
 fn holes(recovered: &Recovered, folder: &Folder) -> Option<StorageError> {
     recovered.groups.iter().find_map(|(group, found)| {
         let gap = found.runs.gaps(found.first..found.next()).into_iter().next()?;

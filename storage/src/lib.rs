@@ -1,9 +1,9 @@
 //! A node's log and state on RocksDB.
 //!
-//! Owns the data folder: the log of every group (`log`, `cold`), the rows that are worked out from it (`state`), the
-//! watermark that tells a log that lost its end, the lock that keeps a second process out, and the cleaning that frees
-//! space. It is the only crate that names rocksdb. It must never know Raft, streams, subjects or a protocol: entries,
-//! notes and rows are bytes to it.
+//! This crate owns the data directory: the log of all groups (`log`, `cold`), the rows derived from it (`state`), the watermark
+//! that detects a truncated log, the lock that excludes other processes, and the cleaner that reclaims space. It is the only
+//! crate that uses rocksdb. It must not depend on Raft, streams, subjects or any protocol: entries, notes and rows are opaque
+//! bytes.
 
 mod cache;
 mod directory;

@@ -1,11 +1,11 @@
-//! What a store counts.
+//! Storage metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Buckets of a histogram: powers of two.
+/// Number of power-of-two buckets per histogram.
 pub const BUCKETS: usize = 40;
 
-/// Counts by power of two: bucket `k` holds values below `2^k` that are in no bucket before it.
+/// Histogram with power-of-two buckets: bucket `k` counts values from `2^(k-1)` up to, but excluding, `2^k`.
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
     sum: AtomicU64,
@@ -36,10 +36,10 @@ impl Histogram {
     }
 }
 
-/// A histogram as it was.
+/// A snapshot of a [`Histogram`].
 #[derive(Clone, Copy, Debug)]
 pub struct Counts {
-    /// `buckets[k]` values were at least `2^(k-1)` and below `2^k`; the last one has no upper end.
+    /// `buckets[k]` counts values from `2^(k-1)` up to, but excluding, `2^k`. The last bucket is unbounded.
     pub buckets: [u64; BUCKETS],
     pub sum: u64,
 }
@@ -49,7 +49,7 @@ impl Counts {
         self.buckets.iter().sum()
     }
 
-    /// An upper bound of the value below which the share `q` of all is; 0 when there are none.
+    /// Returns an upper bound of quantile `q`, or 0 if the histogram is empty.
     pub fn quantile(&self, q: f64) -> u64 {
         let wanted = (self.count() as f64 * q).ceil() as u64;
         let mut seen = 0;
@@ -63,7 +63,7 @@ impl Counts {
     }
 }
 
-/// Counters of a store, written by its threads.
+/// A store's counters, updated by its threads.
 #[derive(Default)]
 pub struct Metrics {
     pub sync_ns: Histogram,
@@ -80,14 +80,14 @@ pub struct Metrics {
     pub free_bytes: AtomicU64,
 }
 
-/// The counters at a moment. Bytes are since the store was opened.
+/// A snapshot of the counters. Cumulative ones count from when the store was opened.
 #[derive(Clone, Copy, Debug)]
 pub struct Snapshot {
-    /// Nanoseconds of a write and its fsync.
+    /// Duration of each write and its fsync.
     pub sync_ns: Counts,
     pub batch_bytes: Counts,
     pub batch_ops: Counts,
-    /// Bytes of entries that were handed over, of all groups that are on disk.
+    /// Entry bytes appended to all on-disk groups.
     pub appended_bytes: u64,
     pub written: Written,
     pub tail_bytes: u64,
@@ -96,18 +96,18 @@ pub struct Snapshot {
     pub disk_reads: u64,
     pub segments: u64,
     pub segments_freed: u64,
-    /// Bytes that the segments take.
+    /// Total size of the closed segments.
     pub segment_bytes: u64,
     pub free_bytes: u64,
 }
 
-/// Bytes that were written, by cause.
+/// Bytes written to disk, by cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     pub wal: u64,
     pub flush: u64,
     pub compaction: u64,
-    /// Copied by cleaning; `flush` has it too.
+    /// Bytes copied by the cleaner. They are also included in `flush`.
     pub cold: u64,
     pub watermark: u64,
     pub state_flush: u64,

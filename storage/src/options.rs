@@ -1,65 +1,68 @@
-//! How a store behaves.
+//! Storage options.
 
 use std::path::Path;
 
 use crate::env::Env;
 use crate::inspect::CheckGroup;
 
-/// Sizes and bounds of a store, in bytes.
+/// A store's sizes and limits.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// A segment of a long log is closed at this size. It is what cleaning frees at once, and about what a restart reads.
+    /// Maximum segment size, used once the log is long. A segment is the unit of cleaning, and about what a restart reads.
     pub segment_bytes: u64,
-    /// That of a short log, if it is less: a segment is in RAM until it is closed and flushed.
+    /// Segment size while the log is short, if less than `segment_bytes`. A segment stays in memory until it is closed and
+    /// flushed.
     pub small_segment_bytes: u64,
-    /// Entries of one group that are written together share frames of at most this size.
+    /// Maximum size of a frame, which packs entries of one group that are written together.
     pub frame_bytes: usize,
-    /// One synced write carries about this much at most.
+    /// Approximate maximum size of one synced write.
     pub batch_bytes: usize,
-    /// Recent entries that are kept in RAM, of all groups together. What is not written yet is kept in any case.
+    /// Memory for recent entries, over all groups. Unwritten entries are kept in addition.
     pub tail_bytes: usize,
-    /// Frames that were read from disk and are kept in RAM.
+    /// Size of the cache of frames read from disk.
     pub cache_bytes: usize,
-    /// Blocks of rows that are kept in RAM, their indexes and filters included.
+    /// Size of the state's block cache, including indexes and filters.
     pub state_cache_bytes: usize,
     /// Concurrent RocksDB flushes and compactions. The databases share the threads.
     pub background_jobs: usize,
-    /// Written rows are flushed at this size. After a crash, what they stand for is applied again.
+    /// Size of the state's memtable. After a crash, unflushed rows are rebuilt by replaying the log.
     pub state_buffer_bytes: usize,
-    /// The share of dead bytes from which on the rest of a segment is copied forward, 0 to 1.
+    /// Fraction of dead bytes, from 0 to 1, at which a segment's live data is copied forward.
     pub garbage: f64,
-    /// What one cleaning copies at most; the next one goes on.
+    /// Maximum bytes copied per cleaning pass.
     pub clean_bytes: u64,
-    /// Below this many free bytes nothing new is appended. 0 is no mark.
+    /// Free space below which the store counts as full. 0 disables the check.
     pub mark_bytes: u64,
-    /// A file of this size is given back then, so that what was taken in can be written: closing a segment writes it once
-    /// more, and rows are flushed.
+    /// Size of the reserved file that is released when the disk fills. Accepted writes still need space: closing a segment
+    /// writes it a second time, and rows are flushed.
     pub ballast_bytes: u64,
-    /// Opens a store that lost something as if it had not. What is gone stays gone.
+    /// Repairs a damaged store and opens it for writing, permanently giving up the lost data.
     pub accept_loss: bool,
     /// Compares a group's rows with its log, before anything is opened for writing.
     pub check_group: CheckGroup,
     pub env: Env,
 }
 
-/// The part of a volume that a segment is at most. The mark is as much; ballast, files of the log that are written over, and
-/// what is being copied are a few times that.
+/// A segment is at most the volume's size divided by this. The minimum free space is one segment. The ballast, recycled WAL
+/// files and cleaner copies take a few more.
 const SEGMENTS_A_VOLUME: u64 = 128;
 
-/// Segments that are smaller cost more in files than they leave.
+/// Smaller segments would cost more in file overhead than they save.
 const MIN_SEGMENT_BYTES: u64 = 512 << 10;
 
-/// With so many segments a log is long. Each is a file, and RocksDB goes through all of them for each new one.
+/// Segment count at which segments reach their maximum size. Each is a file, and RocksDB iterates over all files whenever it
+/// adds one.
 const LONG_SEGMENTS: u64 = 4_096;
 
-/// The ballast must also take what a leader has sent before it learns that this node is full.
+/// The ballast is the volume's size divided by this. It must also absorb what a leader sends before it learns that this node is
+/// full.
 const BALLASTS_A_VOLUME: u64 = 16;
 
 /// A message may be larger than a segment, and is written twice.
 const MIN_BALLAST_BYTES: u64 = 4 << 20;
 
 impl Options {
-    /// For a store in a folder, by the size of its volume.
+    /// Returns the defaults, scaled to the size of the volume that holds `dir`.
     pub fn on(folder: &Path) -> Options {
         let options = Options::default();
         match options.env.disk.size_bytes(folder) {
@@ -71,7 +74,7 @@ impl Options {
         }
     }
 
-    /// At which size the segment behind so many others is closed.
+    /// Returns the size at which to close the active segment, given the number of closed ones.
     pub(crate) fn closes_at_bytes(&self, segments: u64) -> u64 {
         let grown = (self.segment_bytes / LONG_SEGMENTS).saturating_mul(segments);
         grown.max(self.small_segment_bytes).min(self.segment_bytes)

@@ -1,22 +1,22 @@
-//! What cleaning leaves alone for a while.
+//! Pins, which temporarily protect entries from cleaning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// The pins of one group. Clones are the same ones.
+/// The pins of one group. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Pins(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
     taken: u64,
-    /// By number, the index below which all is kept.
+    /// The exclusive end index of each active pin, by pin number.
     held: BTreeMap<u64, u64>,
 }
 
-/// Keeps what was readable of a group when it was taken, until it is dropped ([`crate::LogStore::pin`]).
+/// Protects a group's existing entries from cleaning until dropped. See [`crate::LogStore::pin`].
 #[derive(Debug)]
 #[must_use = "it ends when it is dropped"]
 pub struct Pin {
@@ -25,7 +25,7 @@ pub struct Pin {
 }
 
 impl Pins {
-    /// Pins the entries below an index.
+    /// Pins the entries below `end`.
     pub fn take(&self, end: u64) -> Pin {
         let mut inner = self.lock();
         inner.taken += 1;
@@ -37,12 +37,12 @@ impl Pins {
         }
     }
 
-    /// The index below which everything is pinned; 0: nothing is.
+    /// The index below which all entries are pinned, or 0 without pins.
     pub fn end(&self) -> u64 {
         self.lock().held.values().copied().max().unwrap_or(0)
     }
 
-    /// The number of the newest pin, also if it does not hold any more.
+    /// The number of the newest pin, even if it has been dropped.
     pub(crate) fn newest(&self) -> u64 {
         self.lock().taken
     }

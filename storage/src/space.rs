@@ -1,7 +1,8 @@
-//! Free space: the mark below which nothing new is taken, and the ballast that is given back then.
+//! Tracks free space, and manages the ballast file that is released when it falls below the minimum.
 //!
-//! What was taken in before still has to be written, to the log and once more when a segment is closed: that is what the
-//! ballast is for. Nothing new is taken while it is not there. So it also tells of a quota, which nobody says beforehand.
+//! The ballast provides space for writes that were already accepted, which go to the WAL and again to a file when their segment
+//! closes. New writes are refused until the ballast can be recreated. That also detects disk quotas, which free space statistics
+//! do not show.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -16,13 +17,13 @@ use rustix::io::Errno;
 use crate::env::{Disk, Free};
 use crate::log::{Room, StorageError};
 
-/// Files that a volume must have room for: flushing, and opening the store again, make some.
+/// Minimum free inodes. Flushing and reopening the store create files.
 const MIN_FILES: u64 = 48;
 
 /// A snapshot's header and end marker are smaller than this, and may take more of the reserve.
 const SMALL_PIECE_BYTES: u64 = 64 << 10;
 
-/// Watches the free space of a folder.
+/// Monitors the free space of a data directory.
 pub struct Space {
     folder: PathBuf,
     ballast: PathBuf,
@@ -33,11 +34,11 @@ pub struct Space {
     is_full: AtomicBool,
     is_ballast_there: AtomicBool,
     looking: Mutex<()>,
-    /// Writes that wait for the disk.
+    /// The number of writes blocked on the disk.
     waiting: AtomicUsize,
-    /// Nobody waits any more.
+    /// The store is closing, so blocked writes fail instead of waiting.
     is_given_up: AtomicBool,
-    /// Why the store has to be opened again.
+    /// The reason that the store must be reopened, if any.
     held: OnceLock<String>,
 }
 
@@ -61,7 +62,7 @@ impl Space {
         }
     }
 
-    /// Why nothing new should be written.
+    /// Returns an error if new writes should be refused.
     pub fn is_full(&self) -> Option<StorageError> {
         let is_full = self.is_full.load(Ordering::Relaxed) || self.waiting.load(Ordering::Relaxed) > 0;
         is_full.then(|| StorageError::Full {
@@ -88,7 +89,7 @@ impl Space {
         }
     }
 
-    /// Checks that a snapshot piece fits. It may take half of the reserve, because a snapshot can be what frees space.
+    /// Checks that a snapshot chunk fits. It may use half of the reserve, because a snapshot can be what frees space.
     pub fn admit_staged(&self, bytes: u64) -> Result<(), StorageError> {
         self.look();
         let reserve = self.ballast_bytes / if bytes < SMALL_PIECE_BYTES { 8 } else { 2 };
@@ -96,23 +97,24 @@ impl Space {
         self.is_full().filter(|_| !fits).map_or(Ok(()), Err)
     }
 
-    /// Bytes that may be written before the disk is to be looked at again.
+    /// Bytes that may be written before the next free space check.
     pub fn until_next_look(&self) -> u64 {
         self.room().free_bytes / 4
     }
 
-    /// Before the store is opened: that may take what the ballast holds.
+    /// Releases the ballast if it has the wrong size or space is low, because opening the store may need the space.
     pub fn make_room(&self) {
-        // A ballast of another size was made for another volume.
+        // A ballast of a different size was created for a different volume.
         let size = fs::metadata(&self.ballast).map_or(0, |meta| meta.len());
         if size != self.ballast_bytes || self.free().is_some_and(|free| self.is_low(free)) {
             self.give_ballast();
         }
     }
 
-    /// Looks at the disk. Called at intervals, and by who writes much: a fast writer fills it between two of them.
+    /// Measures free space, and releases or recreates the ballast. Called periodically and after large writes, since a fast
+    /// writer can fill the disk between periodic checks.
     pub fn look(&self) {
-        // Whoever looks already does it for both.
+        // A check that is already running suffices.
         let Some(_looking) = self.looking.try_lock() else {
             return;
         };
@@ -121,7 +123,7 @@ impl Space {
         if !had_ballast {
             self.take_ballast(free);
         } else if self.is_low(free) {
-            // What was taken in before is still to be written.
+            // Writes that were already accepted still need space.
             self.give_ballast();
         }
         let has_ballast = self.is_ballast_there.load(Ordering::Relaxed);
@@ -166,7 +168,7 @@ impl Space {
         }
     }
 
-    /// Gives the ballast back, for what has to be written.
+    /// Truncates the ballast file, to free space for pending writes.
     pub fn give_ballast(&self) {
         if self.is_ballast_there.swap(false, Ordering::Relaxed)
             && let Err(error) = File::create(&self.ballast)
@@ -175,7 +177,7 @@ impl Space {
         }
     }
 
-    /// Some more than the mark has to be left, so that it does not come and go.
+    /// Recreates the ballast if that leaves somewhat more than the minimum free, which avoids flapping.
     fn take_ballast(&self, free: Free) {
         let wanted = self.mark_bytes + self.mark_bytes / 8 + self.ballast_bytes;
         if free.bytes < wanted || free.files < 2 * MIN_FILES || self.waiting.load(Ordering::Relaxed) > 0 {
@@ -185,19 +187,19 @@ impl Space {
             Ok(()) => self.is_ballast_there.store(true, Ordering::Relaxed),
             Err(error) => {
                 tracing::debug!("cannot create the ballast file: {error}");
-                // What it got is room that others need; a failure leaves it as it is.
+                // Release any partial allocation. Nothing more can be done if that fails.
                 let _ = File::create(&self.ballast);
             }
         }
     }
 
-    /// Tries whether the disk takes what opening a store may write.
+    /// Probes whether the disk can take the files and bytes that opening a store may write.
     pub fn has_room_to_open(&self) -> bool {
         let folder = self.folder.join("probe");
         let files = || -> io::Result<()> {
             fs::create_dir_all(&folder)?;
             let files = (0..MIN_FILES).map(|number| File::create(folder.join(number.to_string())));
-            // All at once: there may be none left to open.
+            // Keep them all open at once, to test the descriptor limit too.
             files.collect::<io::Result<Vec<_>>>()?;
             take(&folder.join("0"), self.ballast_bytes / 4 * 3)
         };
@@ -205,7 +207,7 @@ impl Space {
         fs::remove_dir_all(&folder).is_ok() && has_room
     }
 
-    /// Whether so many files more can be made, and be open.
+    /// Checks that `count` more files can be created and held open.
     pub fn are_files_left(&self, count: usize) -> io::Result<()> {
         if self.free().is_some_and(|free| free.files < count as u64) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -214,7 +216,7 @@ impl Space {
         opened.collect::<io::Result<Vec<_>>>().map(drop)
     }
 
-    /// The store can not go on until it is opened again, for which there is room.
+    /// Records that the store must be reopened to continue. The caller has checked that there is space for that.
     pub fn hold(&self, why: &str) {
         if self.held.set(why.to_owned()).is_ok() {
             tracing::warn!("the store must be reopened to recover from: {why}");
@@ -225,7 +227,7 @@ impl Space {
         self.held.get().map(String::as_str)
     }
 
-    /// Who waits for room, or will, is refused from now on.
+    /// Makes all current and future blocked writes fail.
     pub fn give_up(&self) {
         self.is_given_up.store(true, Ordering::Relaxed);
     }
@@ -234,7 +236,7 @@ impl Space {
         self.is_given_up.load(Ordering::Relaxed)
     }
 
-    /// A write waits: nothing new is taken meanwhile.
+    /// Registers a blocked write. New writes are refused while there is one.
     pub fn begin_waiting(&self) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
     }
@@ -244,7 +246,7 @@ impl Space {
     }
 }
 
-/// Takes the blocks, and leaves the disk's contents alone where it can.
+/// Allocates a file of `bytes`, with `fallocate` if supported and otherwise by writing zeros.
 fn take(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = File::create(path)?;
     if bytes == 0 {
@@ -297,7 +299,7 @@ mod tests {
             Full { folder, disk, space }
         }
 
-        /// Whether it is full with so much free.
+        /// Reports `free` bytes to the monitor, and returns whether the store counts as full.
         fn is_at(&self, free: u64) -> bool {
             self.disk.0.store(free, Ordering::Relaxed);
             self.space.look();
@@ -316,7 +318,7 @@ mod tests {
         assert_eq!(full.ballast(), 4_096);
         assert!(!full.is_at(8_000));
         assert!(full.is_at(7_999));
-        // What it gives back is no room for anything new.
+        // The released ballast does not count as space for new writes.
         assert_eq!(full.ballast(), 0);
         assert!(full.is_at(12_095));
         assert!(full.is_at(13_095));

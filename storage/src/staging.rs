@@ -1,4 +1,4 @@
-//! Pieces of snapshots that are being received, one file each: `[value][CRC32C u32]`, named by the key in hexadecimal.
+//! Stages the chunks of incoming snapshots, one file each: `[value][CRC32C u32]`, named by the key in hexadecimal.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -14,13 +14,13 @@ use crate::log::StorageError;
 pub struct Staging(pub PathBuf);
 
 impl Staging {
-    /// Paths sort like their keys.
+    /// Returns the file of a key. Paths sort like their keys.
     fn path(&self, key: &[u8]) -> PathBuf {
         self.0
             .join(key.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
     }
 
-    /// Durable when it returns.
+    /// Writes a value durably.
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         let path = self.path(key);
         let write = || {

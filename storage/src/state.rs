@@ -1,4 +1,4 @@
-//! Rows that are worked out from the log.
+//! The [`StateStore`] trait: key-value rows derived from the log.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use crate::log::StorageError;
 
-/// Bytes of one write of a [`Replacement`].
+/// Batch size of a [`Replacement`].
 const REPLACEMENT_BYTES: usize = 1 << 20;
 
-/// Writes that take effect together.
+/// Writes that take effect atomically.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     pub ops: Vec<Op>,
@@ -22,7 +22,7 @@ pub struct Batch {
 pub enum Op {
     Put(Vec<u8>, Vec<u8>),
     Delete(Vec<u8>),
-    /// All keys from the first (inclusive) to the second (exclusive).
+    /// Deletes the keys from the first (inclusive) to the second (exclusive).
     DeleteRange(Vec<u8>, Vec<u8>),
 }
 
@@ -48,44 +48,44 @@ impl Batch {
     }
 }
 
-/// A position among the rows, in the order of their keys. Seek only to keys inside the range that it was made for.
+/// A cursor over rows in key order. Seek only to keys inside the range that it was created for.
 pub trait Rows {
-    /// The row at the position; `None`: at the end. The borrow ends with the next move.
+    /// The key and value at the cursor, or `None` outside the range.
     fn current(&self) -> Option<(&[u8], &[u8])>;
-    /// To the first row at or after `key`.
+    /// Moves to the first row at or after `key`.
     fn seek(&mut self, key: &[u8]) -> Result<(), StorageError>;
-    /// To the last row at or before `key`.
+    /// Moves to the last row at or before `key`.
     fn seek_back(&mut self, key: &[u8]) -> Result<(), StorageError>;
     fn next(&mut self) -> Result<(), StorageError>;
     fn prev(&mut self) -> Result<(), StorageError>;
 }
 
-/// The state of a node: rows by key. There is no write-ahead log: what was written is durable after
-/// [`flush`](StateStore::flush), and a crash brings back a state as it was after some earlier batch, never half a batch.
-/// Whoever writes replays the log from what the rows say was applied.
+/// A node's key-value state. It has no write-ahead log: writes are durable after [`flush`](StateStore::flush), and a crash
+/// restores the state after some earlier complete batch. The owner then replays the log from the applied index recorded in the
+/// rows.
 ///
-/// A batch must stand on durable entries only (`LogStore::durable`): the store may flush whenever it likes.
+/// A batch must reflect only durable entries (`LogStore::durable`), because the store may flush at any time.
 pub trait StateStore: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
     fn write(&self, batch: Batch) -> Result<(), StorageError>;
-    /// The rows in a key range as they are now; later writes do not change them. Keep the range tight: an iterator steps over
-    /// every deleted row between its position and the next live row in the range.
+    /// Returns a cursor over a snapshot of a key range. Keep the range tight: an iterator steps over every deleted row between
+    /// its position and the next live row in the range.
     fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_>;
-    /// As [`get`](StateStore::get) where that takes no look at the disk; else [`StorageError::OnDisk`]. What was read lately is
-    /// mostly found. A store that has all in RAM need not tell them apart.
+    /// Like [`get`](StateStore::get), but fails with [`StorageError::NotCached`] instead of reading the disk. Recently read rows
+    /// are usually cached. The default suits stores that are entirely in memory.
     fn get_held(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.get(key)
     }
-    /// As [`rows`](StateStore::rows), with the same exception at each move.
+    /// Like [`rows`](StateStore::rows), but any move that needs the disk fails with [`StorageError::NotCached`].
     fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
         self.rows(keys)
     }
-    /// A read-only store with the rows as they are now. Their space is not reclaimed until it is dropped.
+    /// Returns a read-only snapshot of all rows. Their space is not reclaimed until it is dropped.
     fn snapshot(self: Arc<Self>) -> Result<Arc<dyn StateStore>, StorageError> {
         Err(StorageError::Io("this store does not support snapshots".into()))
     }
 
-    /// Makes all that was written durable. Blocking.
+    /// Makes all earlier writes durable. Blocks.
     fn flush(&self) -> Result<(), StorageError>;
 
     /// Stores a large temporary value under a key that no row uses. It is durable after the next flush. By default it is a row; a
@@ -123,9 +123,8 @@ pub(crate) fn delete_existing(
     state.write(batch)
 }
 
-/// Hands the rows of a range of keys to `take`, in pieces of about `piece_bytes`, all as they are now: writes that come
-/// while it runs are not seen. Stops when `take` says `false`. Blocking, for as long as `take` does; what it holds on to
-/// in the store goes when it returns.
+/// Passes a snapshot of the rows in a key range to `visit`, in chunks of about `chunk_bytes`, until it returns `false`. Blocks,
+/// and releases the snapshot on return.
 pub fn scan(
     state: &dyn StateStore,
     range: Range<Vec<u8>>,
@@ -152,16 +151,16 @@ pub fn scan(
     Ok(())
 }
 
-/// All rows of a range of keys, replaced by others, in writes of bounded size. Until it is
-/// [finished](Replacement::finish), and after a crash before that, rows of both may be there: whoever does it makes a
-/// durable mark before, such as [`crate::Note::Installing`], removes it afterwards, and begins again where it finds it.
+/// Replaces all rows of a key range, in batches of bounded size. This is not atomic: until it is
+/// [finished](Replacement::finish), a crash can leave old or partial new rows. The caller must first set a durable marker such
+/// as [`crate::Note::Installing`], remove it afterwards, and start over if it finds the marker at startup.
 pub struct Replacement<'a> {
     state: &'a dyn StateStore,
     batch: Batch,
 }
 
 impl<'a> Replacement<'a> {
-    /// Removes the rows that are there.
+    /// Deletes the existing rows in the range.
     pub fn begin(state: &'a dyn StateStore, range: Range<Vec<u8>>) -> Result<Replacement<'a>, StorageError> {
         let mut batch = Batch::default();
         batch.delete_range(range.start, range.end);
@@ -181,7 +180,7 @@ impl<'a> Replacement<'a> {
         Ok(())
     }
 
-    /// Adds the row that says what the others stand on, and makes all durable.
+    /// Adds the final row, which records the applied index, and makes everything durable.
     pub fn finish(mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Result<(), StorageError> {
         self.batch.put(key, value);
         self.state.write(self.batch)?;

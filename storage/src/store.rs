@@ -1,4 +1,4 @@
-//! A node's store: opening it, and finding out whether it is whole.
+//! Opens a node's store, checks its integrity, and repairs it on request.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +27,7 @@ use crate::space::Space;
 use crate::state::StateStore;
 use crate::watermark::{Databases, Marks, Watermark};
 
-/// A node's log and state. It is closed when this and all handles to it are dropped.
+/// A node's log and state. They are closed when this and all other handles are dropped.
 pub struct Storage {
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
@@ -39,10 +39,10 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Opens the store in a data folder, and makes it where there is none.
+    /// Opens the store in a data directory, creating it if necessary.
     ///
-    /// What can not be read at all is an error: [`StorageError::Damaged`] with the file. A store that can be read but
-    /// is not whole is opened read-only, and nothing on disk is touched: see [`read_only`](Storage::read_only).
+    /// An unreadable store fails with [`StorageError::Damaged`], which names the file. One that is readable but has lost data is
+    /// opened read-only, without changing anything on disk: see [`read_only`](Storage::read_only).
     pub fn open(folder: &Path, options: Options) -> Result<Storage, StorageError> {
         let folder = Folder::open(folder)?;
         let lock = Arc::new(folder.lock()?);
@@ -67,7 +67,7 @@ impl Storage {
         };
         let open = |access| Opened::new(&folder, access, &options, &lock, &recovered);
         let mut opened = open(access);
-        // Opening for writing writes down what is in the log's own file, which needs room.
+        // Opening for writing flushes the WAL, which needs space.
         if matches!(opened, Err(StorageError::Full { .. })) {
             space.give_ballast();
             opened = open(access);
@@ -111,8 +111,7 @@ impl Storage {
         })
     }
 
-    /// Rows that are not there any more, in a store that was opened to accept loss: what they said is to be made good
-    /// before it is [closed](Storage::close).
+    /// The rows lost in a store opened with `accept_loss`. The caller must rebuild them before [closing](Storage::close) it.
     pub fn lost_rows(&self) -> &[LostRows] {
         &self.lost_rows
     }
@@ -122,22 +121,22 @@ impl Storage {
         &self.durable
     }
 
-    /// Why nothing can be written, for good.
+    /// The reason that the store is permanently read-only, if it is.
     pub fn read_only(&self) -> Option<StorageError> {
         self.rocks_log.shared().read_only()
     }
 
-    /// Why the store takes nothing any more until it is opened again, for which there is room.
+    /// The reason that the store must be reopened to accept writes again. It is set only once there is space to reopen it.
     pub fn held(&self) -> Option<&str> {
         self.rocks_log.shared().space.held()
     }
 
-    /// Has nobody wait for a disk that takes nothing, now and later: what waits is refused. Before the process ends.
+    /// Makes all current and future writes that are blocked on the disk fail. Call it before the process exits.
     pub fn give_up_waiting(&self) {
         self.rocks_log.shared().space.give_up();
     }
 
-    /// The counters now.
+    /// Returns a snapshot of the metrics.
     pub fn metrics(&self) -> Snapshot {
         let shared = self.rocks_log.shared();
         let metrics = &shared.metrics;
@@ -168,7 +167,7 @@ impl Storage {
         }
     }
 
-    /// Writes what waits, and makes the state durable. The files are closed when the last handle is dropped.
+    /// Makes the state durable and completes any repair. The files are closed when the last handle is dropped.
     pub fn close(self) -> Result<(), StorageError> {
         if self.read_only().is_some() {
             return Ok(());
@@ -185,7 +184,7 @@ impl Storage {
     }
 }
 
-/// The files of a store, open.
+/// A store's open databases and watermark.
 struct Opened {
     db: LogDb,
     state: RocksState,
@@ -212,7 +211,7 @@ impl Opened {
         if !access.is_read() {
             recovered = begin_segment(&db, give_up_lost(&db, recovered, &marks, options)?)?;
             if options.accept_loss {
-                // Repaired databases number their writes and manifests anew.
+                // A repair restarts the databases' sequence and manifest numbers.
                 *watermark.databases() = Databases::default();
                 watermark.lower(|| marks.clone())?;
             }
@@ -227,7 +226,7 @@ impl Opened {
     }
 }
 
-/// Takes entries that can not be read out of the directory, where that is accepted. From then on no group is known to have all.
+/// With `accept_loss`, removes unreadable entries from the segment index, and marks every group as [`Note::Lossy`].
 fn give_up_lost(
     db: &LogDb,
     mut recovered: Recovered,
@@ -259,7 +258,7 @@ fn give_up_lost(
             meta::encode_runs(&runs),
         );
     }
-    // Of a group of which nothing is left, only the watermark tells.
+    // A group that lost all its data appears only in the watermark.
     for group in marks.keys() {
         recovered.groups.entry(*group).or_default();
     }
@@ -284,7 +283,7 @@ fn make(folder: &Folder, options: &Options, lock: &Arc<Lock>) -> Result<(), Stor
     folder.complete()
 }
 
-/// Makes do with the files that are there: has RocksDB rebuild the log's manifests, and copies what can be read of the state.
+/// Repairs the store from its remaining files: has RocksDB rebuild the log's manifests, and salvages the state.
 fn repair(folder: &Folder, options: &Options) -> Result<(Recovered, Vec<LostRows>), StorageError> {
     let (watermark, _) = open_watermark(folder, Access::Read, options)?;
     let [log, cold, state] = watermark.databases().manifests;
@@ -328,7 +327,8 @@ fn open_watermark(
     }
 }
 
-/// Closes the segment that was written to: a memtable that was read back is flushed, and what follows must not overlap it.
+/// Closes the previously active segment. RocksDB flushes the memtable that it recovers from the WAL, and later files must not
+/// overlap it.
 fn begin_segment(db: &LogDb, mut recovered: Recovered) -> Result<Recovered, StorageError> {
     if !recovered.is_active_used {
         return Ok(recovered);

@@ -1,11 +1,14 @@
-//! How far each log was durable: a small file of its own, so that a log that lost its end is found out.
+//! The watermark: a small separate file that records each log's durable position, so that a truncated log is detected.
 //!
-//! Two slots, written in turn, each of
+//! It has two slots that are written alternately, each with this layout:
+//!
 //! ```text
-//! "MSWM", version u32 = 1, turn u64, count u32, count x (group u32, next index u64), CRC32C u32      (little-endian)
-//! turn u64, sequence u64, 3 x (manifest number u64, bytes u64), CRC32C u32
+//! "MSWM", version u32 = 1, generation u64, count u32, count x (group u32, next index u64), CRC32C u32      (little-endian)
+//! generation u64, sequence u64, 3 x (manifest number u64, bytes u64), CRC32C u32
 //! ```
-//! The second line is [`Databases`]. Formats 1 and 2 neither read nor write it, so it counts only if its turn is the slot's.
+//!
+//! The second line is [`DatabaseMarks`]. Formats 1 and 2 neither read nor write it, so it is valid only if its generation
+//! matches the slot's.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -26,13 +29,13 @@ const ROW: usize = 12;
 const TRAILER: usize = 64;
 const SLOT: usize = 256 << 10;
 
-/// Groups that a slot has room for.
+/// Maximum groups that fit in a slot.
 pub const MAX_GROUPS: usize = (SLOT - HEADER - 4 - TRAILER - 4) / ROW;
 
-/// For each group the index after the last durable one.
+/// For each group, one past its last durable index.
 pub type Marks = BTreeMap<GroupId, u64>;
 
-/// How far the databases were durable. All zero if that is unknown.
+/// The durable positions of the RocksDB databases. All zero if unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Databases {
     /// RocksDB's sequence number of the log's last synced write. It covers votes and other notes, which have no index.
@@ -66,7 +69,7 @@ impl Databases {
     }
 }
 
-/// The file.
+/// The watermark file.
 pub struct Watermark {
     path: PathBuf,
     inner: Mutex<Inner>,
@@ -80,7 +83,7 @@ struct Inner {
 }
 
 impl Watermark {
-    /// Makes the file, with room for both slots.
+    /// Creates the file and allocates both slots.
     pub fn create(path: &Path) -> Result<Watermark, StorageError> {
         let file = OpenOptions::new()
             .read(true)
@@ -95,7 +98,7 @@ impl Watermark {
             databases: Mutex::default(),
         };
         watermark.fill().map_err(|error| failed(path, &error))?;
-        // Both, so that one that is damaged later is not all there is.
+        // Write both slots, so that one survives if the other is corrupted later.
         watermark.write(Marks::new)?;
         watermark.write(Marks::new)?;
         Ok(watermark)
@@ -122,9 +125,8 @@ impl Watermark {
         ))
     }
 
-    /// Writes what `marks` says now. Durable when it returns. [`StorageError::Full`]: what was written last still holds.
-    ///
-    /// Of two calls at the same time, the later one asks last.
+    /// Durably writes the result of `marks`. It is called under the lock, so concurrent writes cannot store outdated values.
+    /// After [`StorageError::Full`], the previous watermark remains valid.
     pub fn write(&self, marks: impl FnOnce() -> Marks) -> Result<usize, StorageError> {
         let mut inner = self.lock();
         let marks = marks();
@@ -152,14 +154,14 @@ impl Watermark {
         Ok(slot.len())
     }
 
-    /// Writes what `marks` says now into both slots: no mark that is higher is left, not even where one slot is damaged
-    /// later. Durable when it returns. [`StorageError::Full`]: what was written last still holds.
+    /// Durably writes the result of `marks` to both slots, so that no higher mark can reappear if one slot is corrupted later.
+    /// After [`StorageError::Full`], the previous watermark remains valid.
     pub fn lower(&self, marks: impl Fn() -> Marks) -> Result<(), StorageError> {
         self.write(&marks)?;
         self.write(&marks).map(drop)
     }
 
-    /// What was read from the file, or is written to it next.
+    /// The database marks that were read from the file, or that the next write will store.
     pub fn databases(&self) -> MutexGuard<'_, Databases> {
         self.databases.lock()
     }
@@ -177,10 +179,10 @@ impl Watermark {
     }
 }
 
-/// Takes a file out of the page cache. What is written or read at once stays there in one piece, and the kernel counts a
-/// small write into it as one of all of it: half a megabyte, many times a second, in `write_bytes` of the process.
+/// Evicts a file from the page cache. After a large read or write the kernel caches it as one large folio, and accounts each
+/// small write as the whole folio. That would add half a megabyte to the process's `write_bytes` many times per second.
 fn forget_pages(file: &File) {
-    // A hint: without it only the count is wrong.
+    // This is only a hint. A failure affects nothing but the statistics.
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
@@ -261,7 +263,7 @@ mod tests {
         }
     }
 
-    /// Bytes that this thread made dirty, as the kernel counts.
+    /// The kernel's count of bytes in the pages that this thread has dirtied.
     fn written() -> u64 {
         let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
         let line = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));

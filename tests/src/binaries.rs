@@ -1,20 +1,20 @@
-//! Where the binary under test is, and an older one.
+//! Locates the broker binary under test, and an older one.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
-/// Names the broker binary under test; unset, the one that cargo left beside the tests is used.
+/// Environment variable with the path of the broker under test. If unset, the binary that cargo built beside the tests is used.
 pub const BROKER_VARIABLE: &str = "MAINSTEM_BIN";
 
-/// Names an older broker binary, for tests of an upgrade.
+/// Environment variable with the path of an older broker, for upgrade tests.
 pub const PREVIOUS_VARIABLE: &str = "MAINSTEM_PREVIOUS";
 
-/// The broker under test: `$MAINSTEM_BIN`, else `mainstem` in the folder of the profile that this
-/// test executable was built in (`target/release/deps/x-123` looks for `target/release/mainstem`).
+/// Returns the broker under test: `$MAINSTEM_BIN`, or else `mainstem` in this test executable's profile directory
+/// (`target/release/deps/x-123` looks for `target/release/mainstem`).
 ///
 /// # Errors
-/// No such file: cargo builds another package's binary only when told to.
+/// The file does not exist. Cargo builds another package's binary only on request.
 pub fn broker() -> Result<PathBuf> {
     let path = match std::env::var_os(BROKER_VARIABLE) {
         Some(path) => PathBuf::from(path),
@@ -28,10 +28,10 @@ pub fn broker() -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The older broker that `$MAINSTEM_PREVIOUS` names.
+/// Returns the older broker at `$MAINSTEM_PREVIOUS`.
 ///
 /// # Errors
-/// It names none, or no such file.
+/// The variable is unset, or the file does not exist.
 pub fn previous() -> Result<PathBuf> {
     let path = std::env::var_os(PREVIOUS_VARIABLE).map(PathBuf::from);
     let path =

@@ -30,7 +30,7 @@ pub struct Stored {
 /// Publishes `count` messages of `bytes` each, retrying each until it is acknowledged. Returns the last one.
 ///
 /// # Errors
-/// One is never acknowledged.
+/// A message is never acknowledged.
 pub async fn store(api: &mut Api, stream: &'static str, count: u64, bytes: usize) -> Result<Stored> {
     let (subject, mut sequence) = (format!("{stream}.a"), 0);
     let payload = Random::new(count).bytes(bytes);

@@ -1,6 +1,6 @@
 //! Runs the client programs of `tests/clients` against a broker.
 //!
-//! `make clients` installs them into a folder of the cache; [`FOLDER_VARIABLE`] names another one.
+//! `make clients` installs them in a cache directory, which [`DIR_VARIABLE`] overrides.
 
 use std::env;
 use std::ffi::OsStr;
@@ -16,10 +16,10 @@ use crate::binaries;
 use crate::mqtt::Version;
 use crate::server::{Launch, Server, Signal};
 
-/// Names the folder that the client programs are installed in.
+/// Environment variable that overrides the install directory of the client programs.
 pub const FOLDER_VARIABLE: &str = "MAINSTEM_CLIENTS";
 
-/// Every check of every program, as `tests/clients/README.md` lists them.
+/// Checks that every NATS client program runs, as listed in `tests/clients/README.md`.
 pub const CHECKS: [&str; 25] = [
     "connect",
     "pub_sub",
@@ -48,7 +48,7 @@ pub const CHECKS: [&str; 25] = [
     "steady",
 ];
 
-/// Every check of the MQTT programs; the last two need MQTT 5.
+/// Checks of the MQTT programs; the last two need MQTT 5.
 const MQTT_CHECKS: [&str; 7] = [
     "pub_sub",
     "wildcards",
@@ -59,7 +59,7 @@ const MQTT_CHECKS: [&str; 7] = [
     "options",
 ];
 
-/// Every check of the program for kafka-python.
+/// Checks of the kafka-python program.
 const KAFKA_CHECKS: [&str; 8] = [
     "records",
     "idempotent",
@@ -71,7 +71,7 @@ const KAFKA_CHECKS: [&str; 8] = [
     "operate",
 ];
 
-/// Every check of the program for stomp.py; the last one needs 1.1.
+/// Checks of the stomp.py program; the last one needs STOMP 1.1.
 const STOMP_CHECKS: [&str; 5] = [
     "topics",
     "queues",
@@ -80,7 +80,7 @@ const STOMP_CHECKS: [&str; 5] = [
     "heart_beats",
 ];
 
-/// Every check of the program for pika.
+/// Checks of the pika program.
 const AMQP_CHECKS: [&str; 8] = [
     "queues",
     "confirms",
@@ -111,7 +111,7 @@ const AMQP_QUEUE_CHECKS: [&str; 16] = [
     "kept_by_a_consumer_without_room",
 ];
 
-/// A client library with a program of ours.
+/// Language of a client test program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Client {
     Python,
@@ -120,37 +120,36 @@ pub enum Client {
     Rust,
 }
 
-/// The broker under test, as a client finds it: every default, a free port, JetStream on.
+/// Starts the broker under test on a free port, with JetStream enabled and otherwise default settings.
 ///
 /// # Errors
-/// There is no binary, or it does not start.
+/// The binary is missing or fails to start.
 pub fn start_broker() -> Result<Server> {
     Launch::jetstream(&binaries::broker()?, "")?.start()
 }
 
-/// The official command line, for a server.
+/// Builds a command for the official `nats` CLI, pointed at `url`.
 ///
 /// # Errors
-/// It is not installed.
+/// The CLI is not installed.
 pub fn natscli(url: &str) -> Result<Command> {
     let mut command = installed(&folder()?.join("natscli/nats"))?;
     command.args(["--server", url, "--no-context", "--timeout", "10s"]);
     Ok(command)
 }
 
-/// Starts a broker, runs the client's program on it, and wants every check to pass.
+/// Starts a broker and runs the client's NATS checks against it.
 ///
 /// # Errors
-/// The program is not installed, a check failed, or the report is not what it should be.
+/// The program is not installed, a check fails, or the report is malformed or incomplete.
 pub fn check(client: Client) -> Result<()> {
     client.run("all", &CHECKS, &start_broker()?)
 }
 
-/// Has the client's program store data, ends the broker by each signal in turn, and has the program verify what the
-/// broker has when it is back.
+/// For each signal: stores data with the client's program, restarts the broker with that signal, and verifies the data.
 ///
 /// # Errors
-/// As [`check`], or the broker did not start again.
+/// As for [`check`], or the broker fails to restart.
 pub fn check_restart(client: Client, signals: &[Signal]) -> Result<()> {
     for signal in signals {
         let mut server = start_broker()?;
@@ -163,10 +162,10 @@ pub fn check_restart(client: Client, signals: &[Signal]) -> Result<()> {
     Ok(())
 }
 
-/// Runs the MQTT program of paho-mqtt or MQTT.js on a broker, and wants every check to pass.
+/// Runs the paho-mqtt or MQTT.js checks against a broker.
 ///
 /// # Errors
-/// As [`check`].
+/// As for [`check`].
 pub fn check_mqtt(client: Client, url: &str, version: Version) -> Result<()> {
     let count = if version == Version::V5 { 7 } else { 5 };
     let number = (version as u8).to_string();
@@ -177,10 +176,10 @@ pub fn check_mqtt(client: Client, url: &str, version: Version) -> Result<()> {
     judge(&output, &MQTT_CHECKS[..count])
 }
 
-/// Runs the program of stomp.py on a broker, in a version of the protocol, and wants every check to pass.
+/// Runs the stomp.py checks against a broker, using the given STOMP version.
 ///
 /// # Errors
-/// As [`check`].
+/// As for [`check`].
 pub fn check_stomp(url: &str, version: &str) -> Result<()> {
     let count = if version == "1.0" { 4 } else { 5 };
     let output = Client::Python
@@ -190,10 +189,10 @@ pub fn check_stomp(url: &str, version: &str) -> Result<()> {
     judge(&output, &STOMP_CHECKS[..count])
 }
 
-/// Runs a part of the program of pika on a broker, and wants every check to pass.
+/// Runs one part of the pika checks against a broker.
 ///
 /// # Errors
-/// As [`check`].
+/// As for [`check`].
 pub fn check_amqp(url: &str, part: &str) -> Result<()> {
     let output = Client::Python
         .command(&folder()?, "amqp")?
@@ -206,10 +205,10 @@ pub fn check_amqp(url: &str, part: &str) -> Result<()> {
     }
 }
 
-/// Runs tasks with Celery on a broker, with queues of either type.
+/// Runs Celery tasks against a broker, once with default queues and once with quorum queues.
 ///
 /// # Errors
-/// As [`check`].
+/// As for [`check`].
 pub fn check_celery(url: &str) -> Result<()> {
     let output = Client::Python
         .command(&folder()?, "celery_tasks")?
@@ -218,11 +217,11 @@ pub fn check_celery(url: &str) -> Result<()> {
     judge(&output, &["defaults", "quorum_queues"])
 }
 
-/// Has pika publish to a queue and read it, at these nodes. `half_way` is called when half of the messages have come. Messages have
-/// priorities up to `max_priority`.
+/// Uses pika to publish `count` messages to a queue and consume them through the nodes at `urls`. Calls `half_way` once half of
+/// them have arrived. Messages have priorities up to `max_priority`.
 ///
 /// # Errors
-/// As [`check`].
+/// As for [`check`].
 pub fn load_amqp(urls: &[String], (count, max_priority): (usize, u8), half_way: impl FnOnce()) -> Result<()> {
     let mut child = Client::Python
         .command(&folder()?, "amqp_load")?
@@ -245,19 +244,19 @@ pub fn load_amqp(urls: &[String], (count, max_priority): (usize, u8), half_way: 
     judge(&output, &["load"])
 }
 
-/// Runs the program of kafka-python on brokers, and wants every check to pass.
+/// Runs the kafka-python checks against the brokers.
 ///
 /// # Errors
-/// As [`check`].
+/// As for [`check`].
 pub fn check_kafka_python(brokers: &[SocketAddr]) -> Result<()> {
     let output = kafka_python("checks", brokers)?.output()?;
     judge(&output, &KAFKA_CHECKS)
 }
 
-/// The program of kafka-python, to do this with some brokers.
+/// Builds the command that runs `task` of the kafka-python program against the given brokers.
 ///
 /// # Errors
-/// It is not installed.
+/// The program is not installed.
 pub fn kafka_python(task: &str, addresses: &[SocketAddr]) -> Result<Command> {
     let mut command = Client::Python.command(&folder()?, "kafka_py")?;
     command
@@ -266,10 +265,10 @@ pub fn kafka_python(task: &str, addresses: &[SocketAddr]) -> Result<Command> {
     Ok(command)
 }
 
-/// Logs in with MQTT.js by SCRAM-SHA-256. `false`: it was refused.
+/// Logs in with MQTT.js using SCRAM-SHA-256. Returns `false` if the broker refuses the login.
 ///
 /// # Errors
-/// It is not installed, or the server did not prove itself.
+/// MQTT.js is not installed, or the server's signature is invalid.
 pub fn scram_js(url: &str, user: &str, password: &str) -> Result<bool> {
     let mut command = Client::Node.command(&folder()?, "scram")?;
     let output = command.args([url, user, password]).output()?;
@@ -280,10 +279,10 @@ pub fn scram_js(url: &str, user: &str, password: &str) -> Result<bool> {
     }
 }
 
-/// A command of mosquitto's clients, for a broker.
+/// Builds a command for one of mosquitto's client programs, pointed at `address`.
 ///
 /// # Errors
-/// It is not installed.
+/// The program is not installed.
 pub fn mosquitto(program: &str, address: SocketAddr) -> Result<Command> {
     let mut command = installed_command(program)?;
     let (host, port) = (address.ip().to_string(), address.port().to_string());
@@ -291,10 +290,10 @@ pub fn mosquitto(program: &str, address: SocketAddr) -> Result<Command> {
     Ok(command)
 }
 
-/// A program of the system.
+/// Builds a command for a program on `PATH`.
 ///
 /// # Errors
-/// It is not installed.
+/// The program is not installed.
 pub fn installed_command(program: &str) -> Result<Command> {
     let path = env::var_os("PATH").unwrap_or_default();
     ensure!(
@@ -345,32 +344,33 @@ fn installed(program: &Path) -> Result<Command> {
 }
 
 impl Client {
-    /// One of the client's programs. Those that are compiled are one, which is told the name.
+    /// Builds the command for the test program `name`. Go and Rust have a single binary, which takes `name` as its first
+    /// argument.
     ///
     /// # Errors
-    /// It is not installed.
+    /// The program is not installed.
     pub fn program(self, name: &str) -> Result<Command> {
         let mut command = self.command(&folder()?, name)?;
         command.args(matches!(self, Self::Go | Self::Rust).then_some(name));
         Ok(command)
     }
 
-    /// Runs it, and wants these checks to pass.
+    /// Runs the test program `name` and requires exactly `checks` to pass.
     ///
     /// # Errors
-    /// As [`check`].
+    /// As for [`check`].
     pub fn passes(self, name: &str, arguments: &[impl AsRef<OsStr>], checks: &[&str]) -> Result<()> {
         judge(&self.program(name)?.args(arguments).output()?, checks)
     }
 
-    /// Runs a part of the client's program (`tests/clients/README.md`), and wants these checks to pass.
+    /// Runs one part of the client's NATS program (see `tests/clients/README.md`) and requires exactly `checks` to pass.
     fn run(self, part: &str, checks: &[&str], server: &Server) -> Result<()> {
         let url = format!("nats://{}", server.nats_address()?);
         let output = self.command(&folder()?, "client")?.args([&url, part]).output()?;
         judge(&output, checks).map_err(|error| anyhow!("{error:#}\nthe broker wrote:\n{}", server.log()))
     }
 
-    /// One of the client's programs, which Go and Rust have one of.
+    /// Builds the command for the script `name` (Python, Node) or for the language's single binary (Go, Rust).
     fn command(self, folder: &Path, name: &str) -> Result<Command> {
         let (program, argument) = match self {
             Self::Python => ("python/venv/bin/python", Some(format!("python/{name}.py"))),

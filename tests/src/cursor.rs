@@ -9,13 +9,13 @@ impl<'a> Cursor<'a> {
         self.0.split_off(..count).context("truncated frame")
     }
 
-    /// An unsigned integer of `width` bytes.
+    /// Reads an unsigned integer of `width` bytes.
     pub(crate) fn number(&mut self, width: usize) -> Result<u64> {
         let bytes = self.take(width)?.iter();
         Ok(bytes.fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
     }
 
-    /// Bytes after a length of `width` bytes. Kafka's null reads as empty.
+    /// Reads bytes with a length prefix of `width` bytes. Kafka's null reads as empty.
     pub(crate) fn bytes(&mut self, width: usize) -> Result<&'a [u8]> {
         match (width, self.number(width)?) {
             (2, 0xFFFF) | (4, 0xFFFF_FFFF) => Ok(&[]),
@@ -23,7 +23,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// A zigzag varint.
+    /// Reads a zigzag varint.
     pub(crate) fn varint(&mut self) -> Result<i64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
@@ -36,7 +36,7 @@ impl<'a> Cursor<'a> {
         bail!("varint is too long")
     }
 
-    /// Bytes after a varint length. Null reads as empty.
+    /// Reads bytes with a varint length prefix. Null reads as empty.
     pub(crate) fn var_bytes(&mut self) -> Result<&'a [u8]> {
         let length = self.varint()?.max(0);
         self.take(length as usize)

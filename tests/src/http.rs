@@ -1,4 +1,4 @@
-//! A blocking HTTP/1.1 client that sends exactly what it is told to.
+//! A blocking HTTP/1.1 client that gives tests full control over the request bytes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::server::{PATIENCE, Server};
 
-/// An address and the headers of every request. Each request opens a connection.
+/// A server address and the headers to send with every request. Each request opens a new connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub address: SocketAddr,
@@ -22,7 +22,7 @@ pub struct Response {
     pub body: Vec<u8>,
 }
 
-/// A connection whose response is read piece by piece.
+/// A connection whose response can be read incrementally.
 #[derive(Debug)]
 pub struct Connection<S = TcpStream>(pub BufReader<S>);
 
@@ -34,7 +34,7 @@ impl Client {
         }
     }
 
-    /// `api` is `http`, `rest`, `registry`, `console` or `management`.
+    /// Creates a client for one of the server's HTTP listeners: `api` is `http`, `rest`, `registry`, `console` or `management`.
     pub fn of(server: &Server, api: &str) -> Result<Self> {
         let label = match api {
             "http" | "rest" => api.to_uppercase(),
@@ -114,12 +114,12 @@ impl<S: Read + Write> Connection<S> {
         Ok(self.0.get_mut().flush()?)
     }
 
-    /// An empty chunk ends the request.
+    /// Writes one chunk of a chunked body. An empty chunk ends the request.
     pub fn write_chunk(&mut self, text: &str) -> Result<()> {
         self.write(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes())
     }
 
-    /// The status and headers, without the body.
+    /// Reads the status line and headers, leaving the body unread.
     pub fn head(&mut self) -> Result<Response> {
         let status = self.line()?.split(' ').nth(1).context("no status")?.parse()?;
         let mut headers = Vec::new();

@@ -1,4 +1,4 @@
-//! Kafka: brokers to test, and clients for them.
+//! Starts brokers with the Kafka listener, and provides kcat and a raw Kafka client.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,38 +13,38 @@ use crate::clients::installed_command;
 use crate::cluster::free_base;
 use crate::server::{Launch, PATIENCE, Server};
 
-/// Ports that are not asked for.
+/// Arguments that put the other protocols' listeners on ephemeral ports.
 const OTHERS: [&str; 6] = ["--amqp-port", "0", "--stomp-port", "0", "--mqtt-port", "0"];
 
-/// A broker with Kafka on a free port; `yaml` is its configuration file.
+/// Starts a broker with Kafka on a free port; `yaml` is its configuration file.
 ///
 /// # Errors
-/// There is no binary, or it does not start.
+/// The binary is missing or fails to start.
 pub fn start(yaml: &str) -> Result<Server> {
     launch(yaml)?.start()
 }
 
-/// The same, not started yet.
+/// Prepares the launch that [`start`] runs.
 ///
 /// # Errors
-/// There is no binary.
+/// The binary is missing.
 pub fn launch(yaml: &str) -> Result<Launch> {
     let launch = Launch::serve(&binaries::broker()?, yaml)?;
     Ok(launch.args(OTHERS).args(["--kafka-port", "0"]))
 }
 
-/// Three of them that are one cluster. Their ports stay the same after a restart.
+/// Starts a three-node cluster. The Kafka and cluster ports are stable across restarts.
 ///
 /// # Errors
-/// There is no binary, or one does not start.
+/// The binary is missing, or a node fails to start.
 pub fn start_cluster() -> Result<Vec<Server>> {
     start_cluster_of(&binaries::broker()?)
 }
 
-/// The same of this binary.
+/// Like [`start_cluster`], running the binary `program`.
 ///
 /// # Errors
-/// As [`start_cluster`].
+/// As for [`start_cluster`].
 pub fn start_cluster_of(program: &Path) -> Result<Vec<Server>> {
     let base = free_base(&[0, 1, 2, 3, 4, 5])?;
     let peers: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
@@ -59,23 +59,23 @@ pub fn start_cluster_of(program: &Path) -> Result<Vec<Server>> {
     peers.iter().zip(0..).map(launch).collect()
 }
 
-/// Where a server takes Kafka.
+/// Returns the server's Kafka address.
 ///
 /// # Errors
-/// It named no such address.
+/// The server reported no Kafka listener.
 pub fn address(server: &Server) -> Result<SocketAddr> {
     server.address("kafka")
 }
 
-/// The same of several.
+/// Returns the Kafka address of each node.
 ///
 /// # Errors
-/// As [`address`].
+/// As for [`address`].
 pub fn addresses(nodes: &[Server]) -> Result<Vec<SocketAddr>> {
     nodes.iter().map(address).collect()
 }
 
-/// As `bootstrap.servers` has them.
+/// Formats addresses as a `bootstrap.servers` value.
 #[must_use]
 pub fn bootstrap(addresses: &[SocketAddr]) -> String {
     addresses
@@ -85,10 +85,10 @@ pub fn bootstrap(addresses: &[SocketAddr]) -> String {
         .join(",")
 }
 
-/// Runs a test on one node, and on three.
+/// Runs a test on a standalone node, then on a three-node cluster.
 ///
 /// # Errors
-/// Its own, with what the nodes wrote.
+/// The test's error, with the nodes' logs attached.
 pub fn on_one_and_three(test: impl Fn(&[Server]) -> Result<()>) -> Result<()> {
     [vec![start("")?], start_cluster()?].iter().try_for_each(|nodes| {
         let logs = || nodes.iter().map(Server::log).collect::<Vec<_>>().join("\n");
@@ -96,10 +96,10 @@ pub fn on_one_and_three(test: impl Fn(&[Server]) -> Result<()>) -> Result<()> {
     })
 }
 
-/// Runs kcat on a server. Returns what it prints.
+/// Runs kcat against a server and returns its stdout.
 ///
 /// # Errors
-/// It is not installed, or fails; the message has what it said.
+/// kcat is not installed, or fails; the error includes its stderr.
 pub fn kcat(server: &Server, arguments: &[&str], input: &str) -> Result<String> {
     let mut command = installed_command("kcat")?;
     let broker = address(server)?.to_string();
@@ -107,10 +107,10 @@ pub fn kcat(server: &Server, arguments: &[&str], input: &str) -> Result<String> 
     run(command.args(arguments), input)
 }
 
-/// What a program prints for an input.
+/// Runs a command with `input` on stdin and returns its stdout.
 ///
 /// # Errors
-/// It fails.
+/// The command fails.
 pub fn run(command: &mut Command, input: &str) -> Result<String> {
     let mut child = command
         .stdin(Stdio::piped())
@@ -126,11 +126,11 @@ pub fn run(command: &mut Command, input: &str) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// A batch of records without keys. A producer that numbers its records gives its id, and the number of the first one.
+/// Encodes a record batch without keys. `producer` holds the producer ID and base sequence of an idempotent producer.
 #[must_use]
 pub fn batch(producer: (i64, i32), values: &[&str]) -> Vec<u8> {
     let records = values.iter().zip(0..).map(|(value, offset)| {
-        // Short enough for lengths of one byte, which count twice.
+        // Values are short enough for one-byte varint lengths. Zigzag encoding doubles them.
         let length = 2 * value.len() as u8;
         [
             &[length + 12, 0, 0, 2 * offset, 1, length][..],
@@ -161,13 +161,13 @@ pub(crate) fn batch_of((producer, number): (i64, i32), records: &[Vec<u8>]) -> V
     batch
 }
 
-/// A connection on which anything can be sent.
+/// A raw Kafka connection that can send arbitrary requests.
 #[derive(Debug)]
 pub struct Client(TcpStream);
 
 impl Client {
     /// # Errors
-    /// Nobody listens.
+    /// The connection fails.
     pub fn open(server: &Server) -> Result<Self> {
         Self::connect(address(server)?, PATIENCE)
     }
@@ -178,10 +178,10 @@ impl Client {
         Ok(Self(stream))
     }
 
-    /// Sends a request: its key, version and message.
+    /// Sends a request with the given API key, version and body.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub fn send(&mut self, key: i16, version: i16, message: &[u8]) -> Result<()> {
         let header = [
             &key.to_be_bytes()[..],
@@ -195,15 +195,15 @@ impl Client {
     }
 
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub fn raw(&mut self, bytes: &[u8]) -> Result<()> {
         Ok(self.0.write_all(bytes)?)
     }
 
-    /// Produces a batch to partition 0 of a topic. Returns the error's code, and the offset of the first record.
+    /// Produces a batch to partition 0 of a topic. Returns the error code and the base offset.
     ///
     /// # Errors
-    /// No answer came.
+    /// No response arrives.
     pub fn produce(&mut self, topic: &str, batch: &[u8]) -> Result<(i16, i64)> {
         let mut message = vec![255, 255, 255, 255, 0, 0, 0x75, 0x30, 0, 0, 0, 1];
         message.extend_from_slice(&(topic.len() as i16).to_be_bytes());
@@ -213,18 +213,18 @@ impl Client {
         message.extend_from_slice(batch);
         self.send(0, 3, &message)?;
         let answer = self.answer()?;
-        // One topic with its name, and its one partition.
+        // Skip the topic count, topic name, partition count and partition index.
         let told = &answer[4 + 2 + topic.len() + 4 + 4..];
         let (code, offset) = (told[..2].try_into()?, told[2..10].try_into()?);
         Ok((i16::from_be_bytes(code), i64::from_be_bytes(offset)))
     }
 
-    /// Fetches from partition 0 of a topic, and returns the bytes of the answer.
+    /// Fetches from partition 0 of a topic, and returns the response size in bytes.
     ///
     /// # Errors
-    /// No answer came.
+    /// No response arrives.
     pub fn fetch(&mut self, topic: &str, offset: i64, max_bytes: i32) -> Result<usize> {
-        // As no replica, without waiting, and what is not committed too.
+        // Replica ID -1 (a consumer), no wait, no minimum size; the isolation level is `read_uncommitted`.
         let mut message = [-1, 0, 0, max_bytes].map(i32::to_be_bytes).concat();
         message.extend_from_slice(&[0, 0, 0, 0, 1]);
         message.extend_from_slice(&(topic.len() as i16).to_be_bytes());
@@ -236,16 +236,16 @@ impl Client {
         Ok(self.answer()?.len())
     }
 
-    /// Who leads partition 0 of a topic that has no other one, and in which epoch.
+    /// Returns the leader ID and leader epoch of a single-partition topic.
     ///
     /// # Errors
-    /// No answer came.
+    /// No response arrives.
     pub fn leader(&mut self, topic: &str) -> Result<(i32, i32)> {
         let name = [&(topic.len() as i16).to_be_bytes(), topic.as_bytes()].concat();
         self.send(3, 7, &[&[0, 0, 0, 1], &name[..], &[0]].concat())?;
         let answer = self.answer()?;
         let at = answer.windows(name.len()).rposition(|part| part == name);
-        // Whether it is internal, the count of its partitions, and the error and the number of the first.
+        // Skip `is_internal`, the partition count, and the first partition's error code and index.
         let told = at.and_then(|at| answer.get(at + name.len() + 1 + 4 + 2 + 4..)?.first_chunk::<8>());
         let (leader, epoch) = told.context("no partition")?.split_at(4);
         Ok((
@@ -254,10 +254,10 @@ impl Client {
         ))
     }
 
-    /// The next answer, behind the number of its request.
+    /// Reads the next response, and returns the bytes after its correlation ID.
     ///
     /// # Errors
-    /// None came.
+    /// No response arrives.
     pub fn answer(&mut self) -> Result<Vec<u8>> {
         let mut length = [0; 4];
         self.0.read_exact(&mut length)?;
@@ -270,10 +270,10 @@ impl Client {
         Ok(answer.split_off(4))
     }
 
-    /// The broker closes the connection, without another word.
+    /// Expects the broker to close the connection without sending more data.
     ///
     /// # Errors
-    /// It does not.
+    /// Data arrives, or the connection stays open.
     pub fn end(&mut self) -> Result<()> {
         match self.0.read(&mut [0; 100]) {
             Ok(0) => Ok(()),

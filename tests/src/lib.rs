@@ -1,24 +1,24 @@
-//! Harness and black-box tests: brokers run as processes, spoken to over sockets.
+//! Test harness and black-box tests: brokers run as processes and are driven over sockets.
 //!
 //! - [`server`] starts any broker binary on free ports, captures its log and kills it on drop.
-//! - [`binaries`] finds the binary under test, and an older one.
-//! - [`cluster`] starts several of them as one, and kills, pauses and restarts them.
-//! - [`load`] publishes meanwhile, and checks that every node has what was acknowledged.
-//! - [`replica`] reads what one node itself has.
-//! - [`operator`] gives a cluster orders, and checks what must be there after.
-//! - [`clients`] runs the client programs of `clients/`.
-//! - [`faultfs`] takes back what a killed process did not sync.
+//! - [`binaries`] locates the binary under test, and an older one.
+//! - [`cluster`] starts a cluster, and kills, pauses and restarts its nodes.
+//! - [`load`] publishes in the background, and checks that every node has all acknowledged messages.
+//! - [`replica`] reads one node's local copy of the data.
+//! - [`operator`] sends administrative commands to a cluster, and checks the resulting state.
+//! - [`clients`] runs the client programs in `clients/`.
+//! - [`faultfs`] discards the writes that a killed process did not sync.
 //! - [`link`] limits bandwidth, [`mount`] limits disk space, and [`bulk`] publishes enough to reach those limits.
-//! - [`random`] is chance from a seed.
-//! - [`jetstream`] is a client that shows what JetStream answers.
-//! - [`wire`] is a client that shows every frame.
-//! - [`mqtt`] starts a broker for MQTT, and is a client that shows every packet.
-//! - [`amqp`] is a client of AMQP 0-9-1 that shows what the broker says.
-//! - [`stomp`] starts brokers for STOMP, and is a client that shows every frame.
-//! - [`kafka`] starts brokers for Kafka, and runs its clients.
+//! - [`random`] is a seeded random number generator.
+//! - [`jetstream`] is a client that exposes raw JetStream responses.
+//! - [`wire`] is a NATS client that exposes every frame.
+//! - [`mqtt`] starts a broker for MQTT, and has a client that exposes every packet.
+//! - [`amqp`] is an AMQP 0-9-1 client that exposes the broker's methods as events.
+//! - [`stomp`] starts brokers for STOMP, and has a client that exposes every frame.
+//! - [`kafka`] starts brokers for Kafka, and runs Kafka clients.
 //! - [`http`] is a client for the HTTP frontends.
 //! - [`protocols`] writes and reads through any of the five protocols with one interface.
-//! - [`watch`] asks a running broker, and the system, how it is.
+//! - [`watch`] queries a running broker and the operating system for the broker's state.
 //! - [`golden`] records and replays transcripts of the NATS client protocol (`golden/*.txt`).
 
 pub mod amqp;
@@ -45,8 +45,8 @@ pub mod stomp;
 pub mod watch;
 pub mod wire;
 
-/// Where this package is. Two checkouts that share a folder of programs share these: it is the one that cargo runs the tests of,
-/// which need not be the one that they were compiled in.
+/// Returns this package's directory. The run-time `CARGO_MANIFEST_DIR` takes precedence: checkouts that share a target directory
+/// share test binaries, which may have been compiled in another checkout.
 #[must_use]
 pub fn package_folder() -> std::path::PathBuf {
     let running = std::env::var_os("CARGO_MANIFEST_DIR");

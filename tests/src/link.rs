@@ -11,10 +11,10 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// Unused time that the link may make up for, because timers fire late.
+/// Maximum idle time credited to the rate limiter, to compensate for timers that fire late.
 const BURST: Duration = Duration::from_millis(20);
 
-/// All connections to one port. The bytes towards that port share the rate; responses are not limited.
+/// A proxy for one port. Traffic toward that port shares one rate limit across all connections; responses are not limited.
 #[derive(Debug)]
 pub struct Link {
     pub address: SocketAddr,

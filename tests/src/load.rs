@@ -1,4 +1,4 @@
-//! Clients that publish while nodes are restarted one after the other, and what must be there after.
+//! Background publishers for rolling restarts, and a check that every node stores what was acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,28 +17,28 @@ use crate::jetstream::Api;
 use crate::{replica, watch};
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long a publisher waits for an acknowledgement before it publishes again.
+/// Time that a publisher waits for a PubAck before retrying.
 const ANSWER: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Publishers of one stream, which nobody else publishes to.
+/// Background publishers of one stream. They must be its only publishers.
 #[derive(Debug)]
 pub struct Load {
     stream: &'static str,
     stop: Arc<AtomicBool>,
     publishers: Vec<JoinHandle<Result<Published>>>,
-    /// How many messages of each publisher are acknowledged.
+    /// Number of acknowledged messages, per publisher.
     counts: Vec<Receiver<u64>>,
 }
 
-/// What a publisher was told: where each of its messages stands.
+/// One publisher's results: the acknowledged stream sequence of each message number.
 #[derive(Debug, Default)]
 struct Published {
     sequences: BTreeMap<u64, u64>,
     longest_gap: Duration,
 }
 
-/// What all publishers of a stream were told.
+/// Results of all publishers of a stream.
 #[derive(Debug)]
 pub struct Acknowledged {
     stream: &'static str,
@@ -46,10 +46,10 @@ pub struct Acknowledged {
 }
 
 impl Load {
-    /// Starts so many publishers, which go on with another node where theirs is gone.
+    /// Starts `count` publishers, which fail over to another node when theirs goes down.
     ///
     /// # Errors
-    /// No node can be reached.
+    /// No node is reachable.
     pub async fn start(cluster: &Cluster, stream: &'static str, count: usize) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let (mut publishers, mut counts) = (Vec::new(), Vec::new());
@@ -68,14 +68,14 @@ impl Load {
         })
     }
 
-    /// Returns when every publisher has had a message acknowledged that it sent after this was called.
+    /// Waits until every publisher has received a PubAck for a message sent after this call.
     ///
     /// # Errors
-    /// One is not served any more.
+    /// A publisher makes no progress in time.
     pub async fn until_served(&self) -> Result<()> {
         for (publisher, count) in self.counts.iter().enumerate() {
             let mut count = count.clone();
-            // One is under way.
+            // One message may already be in flight, so wait for two PubAcks.
             let enough = *count.borrow() + 2;
             let served = timeout(PATIENCE, count.wait_for(|count| *count >= enough)).await;
             served.with_context(|| format!("{}'s publisher {publisher} is not served", self.stream))??;
@@ -83,10 +83,10 @@ impl Load {
         Ok(())
     }
 
-    /// Ends when everything that was published is acknowledged.
+    /// Stops the publishers once their in-flight messages are acknowledged.
     ///
     /// # Errors
-    /// A message was not acknowledged for long.
+    /// A message was not acknowledged in time.
     pub async fn stop(self) -> Result<Acknowledged> {
         self.stop.store(true, Ordering::Relaxed);
         let mut publishers = Vec::new();
@@ -101,17 +101,17 @@ impl Load {
 }
 
 impl Acknowledged {
-    /// How many messages the stream has.
+    /// Returns the total number of acknowledged messages.
     #[must_use]
     pub fn count(&self) -> u64 {
         let count = |published: &Published| published.sequences.len() as u64;
         self.publishers.iter().map(count).sum()
     }
 
-    /// Every node has what was acknowledged, in order, and nothing else.
+    /// Checks that every node stores exactly the acknowledged messages, in order.
     ///
     /// # Errors
-    /// It has not, or a publisher was told nothing.
+    /// A node's contents differ, or a publisher received no PubAck at all.
     pub async fn check(&self, cluster: &Cluster) -> Result<()> {
         for published in &self.publishers {
             let (count, gap) = (published.sequences.len(), published.longest_gap);
@@ -158,17 +158,17 @@ impl Published {
     }
 }
 
-/// A client that goes on with another node where its own is gone.
+/// Connects a client that fails over between all nodes.
 ///
 /// # Errors
-/// No node can be reached.
+/// No node is reachable.
 pub async fn connect(cluster: &Cluster) -> Result<Context> {
     let options = ConnectOptions::new().retry_on_initial_connect();
     let client = options.connect(cluster.urls()?).await?;
     Ok(jetstream::new(client))
 }
 
-/// Publishes numbers one after the other until `stop`; each again, with its id, until it is acknowledged.
+/// Publishes consecutive numbers until `stop` is set, retrying each with the same message ID until it is acknowledged.
 async fn publish(
     context: Context,
     stream: &str,
@@ -217,10 +217,10 @@ async fn one(context: &Context, stream: &str, publisher: usize, number: u64) -> 
     Ok(ack.await?.sequence)
 }
 
-/// Returns when a node is ready, as those say that watch it, and clients of all nodes have been told where it is.
+/// Waits until a node passes `/healthz` and every node advertises its address to clients.
 ///
 /// # Errors
-/// It does not come to that.
+/// The wait times out.
 pub async fn until_well(cluster: &Cluster, number: usize) -> Result<()> {
     let address = cluster.node(number).nats_address()?.to_string();
     let knows = |node| {

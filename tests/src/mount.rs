@@ -1,4 +1,4 @@
-//! Small disks.
+//! Size-limited tmpfs mounts for disk-full tests.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use rustix::fs::FallocateFlags;
 
-/// A file system of its own in the broker's folder. Unmounted when dropped.
+/// A tmpfs mounted on the broker's `store` directory. Unmounted when dropped.
 pub struct Mount(PathBuf);
 
 impl Mount {
@@ -15,7 +15,7 @@ impl Mount {
         Self::with(folder, &format!("size={mib}m"))
     }
 
-    /// One with these options.
+    /// Mounts a tmpfs with the given mount options.
     pub fn with(folder: &Path, options: &str) -> Result<Mount> {
         let at = folder.join("store");
         std::fs::create_dir_all(&at)?;
@@ -48,11 +48,11 @@ impl Mount {
         self.resize((stat.f_blocks - stat.f_bfree) * stat.f_frsize + leave)
     }
 
-    /// Leaves about this many bytes free.
+    /// Allocates a filler file until about `leave` bytes are free.
     pub fn fill(&self, leave: u64) -> Result<()> {
         let file = std::fs::File::create(self.0.join("filler"))?;
         let mut filled = 0;
-        // The broker writes meanwhile: what was free may not be any more.
+        // Retry, because the broker's concurrent writes can use up the space just measured.
         for _ in 0..100 {
             let more = self.free()?.saturating_sub(leave);
             if more == 0 {
@@ -73,7 +73,7 @@ impl Mount {
 }
 
 impl Mount {
-    /// Makes files until there can be no more.
+    /// Creates empty files until the file system runs out of inodes.
     pub fn fill_with_files(&self) -> Result<()> {
         let folder = self.0.join("fillers");
         std::fs::create_dir(&folder)?;
@@ -94,7 +94,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // A process that still has it open is killed right after; the name goes at once.
+        // Unmount lazily: the broker may still have files open, and is killed right afterwards.
         drop(Command::new("umount").arg("-l").arg(&self.0).status());
     }
 }

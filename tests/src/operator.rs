@@ -1,4 +1,4 @@
-//! Clusters as an operator has them: orders by the command line, clients that go on meanwhile, and what must be there after.
+//! Helpers for cluster administration tests: `mainstem cluster` commands, background publishers, and checks for lost messages.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Lines};
@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::binaries;
 use crate::cluster::Cluster;
 
-/// Users of a cluster that can be given orders.
+/// Accounts for these tests: a system user for `mainstem cluster`, and a default user with JetStream.
 pub const CONFIG: &str = "accounts {\n\
     $SYS { users: [{user: sys, password: secret}] }\n\
     A { jetstream: enabled, users: [{user: a, password: a}] }\n\
@@ -26,10 +26,10 @@ pub const CONFIG: &str = "accounts {\n\
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Time between two tries of what has to become true.
+/// Delay between attempts in [`until`].
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long one publish may take before it is tried again, with the same id.
+/// Time to wait for a PubAck before retrying with the same message ID.
 const PUBLISH: Duration = Duration::from_secs(3);
 
 async fn start(program: &Path, nodes: usize) -> Result<Cluster> {
@@ -40,36 +40,35 @@ async fn start(program: &Path, nodes: usize) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Runs a test on so many nodes, of which the first has made the stream `s` with three replicas, and adds the logs of all nodes to what it fails
-/// with.
+/// Runs `test` on a new cluster of `nodes` nodes that has a stream `s` with three replicas.
 ///
 /// # Errors
-/// What the test fails with, or the start.
+/// Startup or the test fails; the error includes the logs of all nodes.
 pub async fn run(nodes: usize, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     run_of(&binaries::broker()?, nodes, test).await
 }
 
-/// As [`run`], of nodes that run this binary.
+/// Like [`run`], with nodes that run the binary `program`.
 ///
 /// # Errors
-/// What the test fails with, or the start.
+/// Startup or the test fails.
 pub async fn run_of(
     program: &Path,
     nodes: usize,
     test: impl AsyncFnOnce(&mut Cluster) -> Result<()>,
 ) -> Result<()> {
     let mut cluster = start(program, nodes).await?;
-    // A cluster begins with those who were there first: until more of them vote, it needs each of these.
+    // A cluster bootstraps with its first nodes as voters, and tolerates no failure until more are promoted.
     let voting = until_voting(&cluster).await;
     voting.map_err(|error| cluster.explain(error))?;
     let tested = test(&mut cluster).await;
     tested.map_err(|error| cluster.explain(error))
 }
 
-/// Returns when three nodes that are there vote in the group of names.
+/// Waits until the metadata group has three active voters.
 ///
 /// # Errors
-/// It does not come to that.
+/// The wait times out.
 pub async fn until_voting(cluster: &Cluster) -> Result<()> {
     until("three nodes vote", async || {
         let status = status(cluster, 0)?;
@@ -82,10 +81,10 @@ pub async fn until_voting(cluster: &Cluster) -> Result<()> {
     .await
 }
 
-/// Asks again until there is an answer.
+/// Calls `poll` until it returns a value, retrying on `None` and on errors.
 ///
 /// # Errors
-/// There is none for long; the message has the last error.
+/// The wait times out; the error includes the last error of `poll`.
 pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let mut last = String::new();
     let looking = async {
@@ -102,9 +101,9 @@ pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<Option<T
     looked.map_err(|_| anyhow::anyhow!("waited in vain until {what}: {last}"))
 }
 
-/// `mainstem cluster` for a node.
+/// Builds a `mainstem cluster` command addressed to node `at`.
 fn command(cluster: &Cluster, at: usize, args: &[&str]) -> Result<Command> {
-    // Under another name the same binary would be `nats-server`.
+    // Resolve symbolic links: under another name, the binary would act as `nats-server`.
     let program = std::fs::canonicalize(binaries::broker()?)?;
     let url = cluster.urls()?.swap_remove(at);
     let mut command = Command::new(program);
@@ -115,20 +114,20 @@ fn command(cluster: &Cluster, at: usize, args: &[&str]) -> Result<Command> {
     Ok(command)
 }
 
-/// Has `mainstem cluster` do something.
+/// Runs a `mainstem cluster` command that must succeed.
 ///
 /// # Errors
-/// It is refused.
+/// The command fails.
 pub fn ordered(cluster: &Cluster, at: usize, args: &[&str]) -> Result<()> {
     let output = command(cluster, at, args)?.output()?;
     ensure!(output.status.success(), "{args:?}: {output:?}");
     Ok(())
 }
 
-/// `mainstem cluster` refuses, and says why.
+/// Runs a `mainstem cluster` command that must fail with `why` in its stderr.
 ///
 /// # Errors
-/// It does it, or says something else.
+/// The command succeeds, or prints another reason.
 pub fn refused(cluster: &Cluster, at: usize, args: &[&str], why: &str) -> Result<()> {
     let output = command(cluster, at, args)?.output()?;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -139,17 +138,17 @@ pub fn refused(cluster: &Cluster, at: usize, args: &[&str], why: &str) -> Result
     Ok(())
 }
 
-/// `mainstem cluster` that takes its time.
+/// A long-running `mainstem cluster` command, killed on drop.
 pub struct Waiting {
     child: Child,
     said: Lines<BufReader<ChildStderr>>,
 }
 
 impl Waiting {
-    /// Gives the order.
+    /// Spawns the command against node `at`.
     ///
     /// # Errors
-    /// It does not start.
+    /// The process fails to start.
     pub fn start(cluster: &Cluster, at: usize, args: &[&str]) -> Result<Self> {
         let mut child = command(cluster, at, args)?.stderr(Stdio::piped()).spawn()?;
         let said = child.stderr.take().context("what it says")?;
@@ -157,10 +156,10 @@ impl Waiting {
         Ok(Self { child, said })
     }
 
-    /// Returns when it has said this.
+    /// Waits until the command prints `what` to stderr.
     ///
     /// # Errors
-    /// It ends before.
+    /// The command exits first.
     pub fn says(&mut self, what: &str) -> Result<()> {
         let mut all = String::new();
         for line in &mut self.said {
@@ -172,10 +171,10 @@ impl Waiting {
         bail!("it did not say {what:?}: {all}")
     }
 
-    /// Returns when it has done what it was told.
+    /// Waits for the command to finish.
     ///
     /// # Errors
-    /// It fails.
+    /// The command fails.
     pub fn done(mut self) -> Result<()> {
         let said: Vec<String> = self.said.by_ref().collect::<std::io::Result<_>>()?;
         let status = self.child.wait()?;
@@ -186,29 +185,29 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// What `mainstem cluster status` says.
+/// Returns the JSON output of `mainstem cluster status`.
 ///
 /// # Errors
-/// It says nothing.
+/// The command fails or prints invalid JSON.
 pub fn status(cluster: &Cluster, at: usize) -> Result<Value> {
     let output = command(cluster, at, &["status", "--json"])?.output()?;
     ensure!(output.status.success(), "{output:?}");
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// How often in a row groups have to be whole: what a leader knows of a replica may be from before that started again.
+/// Consecutive status checks that must pass, because a leader's view of a replica may predate that replica's restart.
 const LOOKS: usize = 2;
 
-/// Returns when every group of several replicas has these nodes, each of them is there, and has all of it.
+/// Waits until every replicated data group has a leader and exactly `nodes` as its replicas, all online and caught up.
 ///
 /// # Errors
-/// It does not come to that.
+/// The wait times out.
 pub async fn until_spread(cluster: &Cluster, at: usize, nodes: &[&str]) -> Result<()> {
     let what = format!("all groups are on {nodes:?}");
     let mut looks = 0;
@@ -234,7 +233,7 @@ fn check_spread(status: &Value, nodes: &[&str]) -> Result<()> {
             .iter()
             .filter_map(|replica| replica["node"].as_str())
             .collect();
-        // A node that began anew has the name of the one before, whose replica had everything when it ended.
+        // A node that rejoined empty has its predecessor's name, whose replica last reported no lag. So also require `online`.
         let is_whole = |replica: &Value| replica["online"] == true && replica["lag"] == 0;
         ensure!(
             names == nodes && replicas.iter().all(is_whole) && group["leader"].is_string(),
@@ -245,27 +244,27 @@ fn check_spread(status: &Value, nodes: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// A client of one node.
+/// Connects a JetStream client to node `at` only.
 ///
 /// # Errors
-/// The node can not be reached.
+/// The node is unreachable.
 pub async fn context(cluster: &Cluster, at: usize) -> Result<Context> {
     let url = cluster.urls()?.swap_remove(at);
     let options = ConnectOptions::new().request_timeout(Some(PUBLISH));
     Ok(jetstream::new(options.connect(url).await?))
 }
 
-/// Publishes one message after the other until it is told to stop. What was not acknowledged is sent again, with its id.
+/// Background task that publishes sequentially until stopped, retrying unacknowledged messages with the same ID.
 pub struct Publisher {
     stop: Arc<AtomicBool>,
     task: JoinHandle<Result<BTreeMap<u64, String>>>,
 }
 
 impl Publisher {
-    /// Starts it; it speaks to one node, and publishes to `s.<name>`.
+    /// Starts publishing to `s.<name>` through node `at`.
     ///
     /// # Errors
-    /// The node can not be reached.
+    /// The node is unreachable.
     pub async fn start(cluster: &Cluster, at: usize, name: &'static str) -> Result<Self> {
         let context = context(cluster, at).await?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -292,7 +291,7 @@ impl Publisher {
         Ok(Self { stop, task })
     }
 
-    /// What was acknowledged, by sequence.
+    /// Stops publishing and returns the acknowledged payloads by sequence.
     ///
     /// # Errors
     /// The task failed.
@@ -302,10 +301,10 @@ impl Publisher {
     }
 }
 
-/// Publishes so many messages to `s.<name>`; what was acknowledged, by sequence.
+/// Publishes `count` messages to `s.<name>`, and returns the acknowledged payloads by sequence.
 ///
 /// # Errors
-/// One is not acknowledged.
+/// A message is not acknowledged.
 pub async fn publish(
     cluster: &Cluster,
     at: usize,
@@ -328,10 +327,10 @@ pub async fn publish(
     Ok(acknowledged)
 }
 
-/// Everything that was acknowledged is there, under its sequence.
+/// Checks that every acknowledged payload is stored at its sequence.
 ///
 /// # Errors
-/// Something is missing, or is another one.
+/// A message is missing or differs.
 pub async fn check(cluster: &Cluster, at: usize, acknowledged: &BTreeMap<u64, String>) -> Result<()> {
     let context = context(cluster, at).await?;
     for (sequence, payload) in acknowledged {

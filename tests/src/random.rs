@@ -1,8 +1,8 @@
-//! Chance from a seed: the same seed gives the same numbers.
+//! Seeded pseudorandom numbers, for reproducible tests.
 
 use std::ops::Range;
 
-/// A generator (`SplitMix64`).
+/// A `SplitMix64` generator.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
@@ -20,12 +20,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number of the range, which must not be empty.
+    /// Returns a number in `range`, which must not be empty.
     pub fn within(&mut self, range: Range<u64>) -> u64 {
         range.start + self.number() % (range.end - range.start)
     }
 
-    /// Incompressible data.
+    /// Returns `count` incompressible bytes.
     pub fn bytes(&mut self, count: usize) -> Vec<u8> {
         std::iter::repeat_with(|| self.number().to_le_bytes())
             .flatten()
@@ -33,12 +33,12 @@ impl Random {
             .collect()
     }
 
-    /// True in `percent` of 100 cases.
+    /// Returns true with a probability of `percent` %.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.within(0..100) < percent
     }
 
-    /// A generator of its own for a part of the work.
+    /// Derives an independent generator from this one.
     #[must_use]
     pub fn split(&mut self) -> Random {
         Random(self.number())

@@ -1,4 +1,4 @@
-//! Reading what one node itself has of a stream (which needs `allow_direct`).
+//! Reads one node's local replica of a stream with direct gets. The stream needs `allow_direct`.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -12,14 +12,14 @@ use crate::jetstream::Api;
 use crate::wire::Message;
 
 const BATCH: u64 = 2000;
-/// How long a replica may take until it has what the others have.
+/// Maximum time for the replica to catch up, and for each request.
 const PATIENCE: Duration = Duration::from_secs(40);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Hands over all messages of a stream up to `last`, as the node at that address has them.
+/// Calls `visit` for each message up to at least sequence `last`, as stored on the node at `address`.
 ///
 /// # Errors
-/// The node has fewer, or not in order; or `take` fails.
+/// The node does not catch up to `last`, returns messages out of order, or `visit` fails.
 pub async fn read(
     address: SocketAddr,
     stream: &str,
@@ -43,7 +43,7 @@ async fn in_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(PATIENCE, work).await.context("too late")?
 }
 
-/// Returns the last sequence; `None`: there are no more messages.
+/// Reads one batch starting at `from`. Returns its last sequence, or `None` if no messages are available.
 async fn batch(
     api: &mut Api,
     stream: &str,

@@ -1,4 +1,4 @@
-//! STOMP: brokers to test, and a client that shows every frame.
+//! Starts brokers for STOMP tests, and provides a raw client that exposes every frame.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,10 +11,10 @@ use crate::binaries;
 use crate::cluster::free_base;
 use crate::server::{Launch, PATIENCE, Server};
 
-/// A broker with STOMP on a free port, and over WebSocket on another; `yaml` is its configuration file.
+/// Starts a broker with STOMP and STOMP over WebSocket on free ports; `yaml` is its configuration file.
 ///
 /// # Errors
-/// There is no binary, or it does not start.
+/// The binary is missing or fails to start.
 pub fn start(yaml: &str) -> Result<Server> {
     let launch = Launch::serve(&binaries::broker()?, yaml)?
         .args(["--stomp-port", "0", "--mqtt-port", "0", "--amqp-port", "0"])
@@ -23,26 +23,26 @@ pub fn start(yaml: &str) -> Result<Server> {
     launch.start()
 }
 
-/// Three of them that are one cluster.
+/// Starts a three-node cluster with STOMP listeners.
 ///
 /// # Errors
-/// There is no binary, or one does not start.
+/// The binary is missing, or a node fails to start.
 pub fn start_cluster() -> Result<Vec<Server>> {
     start_cluster_of(&binaries::broker()?)
 }
 
-/// The same of this binary.
+/// Like [`start_cluster`], running the binary `program`.
 ///
 /// # Errors
-/// As [`start_cluster`].
+/// As for [`start_cluster`].
 pub fn start_cluster_of(program: &Path) -> Result<Vec<Server>> {
     start_cluster_with(program, "")
 }
 
-/// The same with a configuration file.
+/// Like [`start_cluster_binary`], with `yaml` as each node's configuration file.
 ///
 /// # Errors
-/// As [`start_cluster`].
+/// As for [`start_cluster`].
 pub fn start_cluster_with(program: &Path, yaml: &str) -> Result<Vec<Server>> {
     let base = free_base(&[0, 1, 2])?;
     let peers: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
@@ -67,10 +67,10 @@ pub fn start_cluster_with(program: &Path, yaml: &str) -> Result<Vec<Server>> {
     peers.iter().map(launch).collect()
 }
 
-/// Where a server takes STOMP.
+/// Returns the server's STOMP address.
 ///
 /// # Errors
-/// It named no such address.
+/// The server reported no STOMP listener.
 pub fn address(server: &Server) -> Result<SocketAddr> {
     server.address("stomp")
 }
@@ -79,13 +79,13 @@ pub fn address(server: &Server) -> Result<SocketAddr> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frame {
     pub command: String,
-    /// As they are written.
+    /// Headers in wire order, with escape sequences left undecoded.
     pub headers: Vec<(String, String)>,
     pub body: String,
 }
 
 impl Frame {
-    /// The value of a header; empty: it has none.
+    /// Returns the first value of a header, or an empty string if it is missing.
     #[must_use]
     pub fn header(&self, name: &str) -> &str {
         let found = self.headers.iter().find(|(of, _)| of == name);
@@ -93,20 +93,20 @@ impl Frame {
     }
 }
 
-/// A connection.
+/// A blocking STOMP connection.
 #[derive(Debug)]
 pub struct Client {
     stream: BufReader<TcpStream>,
-    /// Messages that came while an answer was waited for.
+    /// Messages received while waiting for a receipt.
     messages: Vec<Frame>,
     receipts: usize,
 }
 
 impl Client {
-    /// Without a word yet.
+    /// Opens a TCP connection without sending CONNECT.
     ///
     /// # Errors
-    /// Nobody listens there.
+    /// The connection fails.
     pub fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(PATIENCE))?;
@@ -118,24 +118,24 @@ impl Client {
         })
     }
 
-    /// Lets it in, as a client of 1.2.
+    /// Connects as a STOMP 1.2 client.
     ///
     /// # Errors
-    /// It is not let in.
+    /// The server does not respond with CONNECTED.
     pub fn connect(address: SocketAddr) -> Result<Self> {
         Self::connect_within(address, PATIENCE)
     }
 
-    /// Messages that came while an answer was waited for.
+    /// Returns the number of unread messages that arrived while waiting for a receipt.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.messages.len()
     }
 
-    /// Connects, and waits so long for each frame.
+    /// Connects as a STOMP 1.2 client, with `timeout` as the read timeout.
     ///
     /// # Errors
-    /// It is not let in.
+    /// The server does not respond with CONNECTED.
     pub fn connect_within(address: SocketAddr, patience: Duration) -> Result<Self> {
         let mut client = Self::open(address)?;
         client.set_timeout(patience)?;
@@ -149,10 +149,10 @@ impl Client {
         Ok(self.stream.get_ref().set_read_timeout(Some(timeout))?)
     }
 
-    /// Sends a frame. Headers are written as they are.
+    /// Sends a frame without escaping its headers.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub fn send(&mut self, command: &str, headers: &[(&str, &str)], body: &str) -> Result<()> {
         let mut frame = format!("{command}\n");
         for (name, value) in headers {
@@ -162,18 +162,18 @@ impl Client {
         self.raw(frame.as_bytes())
     }
 
-    /// Sends any bytes.
+    /// Sends arbitrary bytes.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub fn raw(&mut self, bytes: &[u8]) -> Result<()> {
         Ok(self.stream.get_mut().write_all(bytes)?)
     }
 
-    /// Sends a frame and waits for its receipt; messages that come before it are kept.
+    /// Sends a frame and waits for its receipt, buffering messages that arrive first.
     ///
     /// # Errors
-    /// Another answer came, or none.
+    /// Another frame arrives, or the read times out.
     pub fn ask(&mut self, command: &str, headers: &[(&str, &str)], body: &str) -> Result<()> {
         self.receipts += 1;
         let receipt = format!("r{}", self.receipts);
@@ -188,10 +188,10 @@ impl Client {
         }
     }
 
-    /// The next message.
+    /// Returns the next MESSAGE frame.
     ///
     /// # Errors
-    /// Something else came, or nothing.
+    /// Another frame arrives, or the read times out.
     pub fn message(&mut self) -> Result<Frame> {
         if !self.messages.is_empty() {
             return Ok(self.messages.remove(0));
@@ -201,18 +201,18 @@ impl Client {
         Ok(frame)
     }
 
-    /// The bodies of the next messages.
+    /// Returns the bodies of the next `count` messages.
     ///
     /// # Errors
-    /// As [`Client::message`].
+    /// As for [`Client::message`].
     pub fn bodies(&mut self, count: usize) -> Result<Vec<String>> {
         (0..count).map(|_| Ok(self.message()?.body)).collect()
     }
 
-    /// The next frame, whatever it is.
+    /// Reads the next frame of any type.
     ///
     /// # Errors
-    /// The connection ended, or nothing came.
+    /// The connection closes, or the read times out.
     pub fn frame(&mut self) -> Result<Frame> {
         let mut frame = Frame::default();
         while frame.command.is_empty() {
@@ -241,10 +241,10 @@ impl Client {
         Ok(line)
     }
 
-    /// The ERROR that ends the connection.
+    /// Expects an ERROR frame followed by a close, and returns the frame.
     ///
     /// # Errors
-    /// Another frame came, or the connection goes on.
+    /// Another frame arrives, or the connection stays open.
     pub fn error(&mut self) -> Result<Frame> {
         let frame = self.frame()?;
         ensure!(frame.command == "ERROR", "{frame:?}");
@@ -252,10 +252,10 @@ impl Client {
         Ok(frame)
     }
 
-    /// Waits for the end of the connection.
+    /// Waits for the server to close the connection.
     ///
     /// # Errors
-    /// Something else comes.
+    /// Anything but heart-beats arrives first.
     pub fn end(&mut self) -> Result<()> {
         let mut rest = Vec::new();
         self.stream.read_to_end(&mut rest)?;
@@ -268,7 +268,7 @@ impl Client {
     }
 
     /// # Errors
-    /// Something comes, or the connection ends.
+    /// Data arrives or the connection closes within `time`.
     pub fn stays_silent(&mut self, time: Duration) -> Result<()> {
         self.stream.get_ref().set_read_timeout(Some(time))?;
         let came = self.stream.fill_buf().map(|bytes| bytes.len());
@@ -279,19 +279,19 @@ impl Client {
         }
     }
 
-    /// Subscribes to a queue, or a topic.
+    /// Subscribes to a queue or topic and waits for the receipt.
     ///
     /// # Errors
-    /// It is refused.
+    /// The broker refuses the subscription.
     pub fn subscribe(&mut self, id: &str, destination: &str, ack: &str, more: &[(&str, &str)]) -> Result<()> {
         let headers = [("id", id), ("destination", destination), ("ack", ack)];
         self.ask("SUBSCRIBE", &[&headers[..], more].concat(), "")
     }
 
-    /// Sends a text, and waits until it is there.
+    /// Sends `body` to a destination and waits for the receipt.
     ///
     /// # Errors
-    /// It is refused.
+    /// The broker refuses the message.
     pub fn put(&mut self, destination: &str, body: &str) -> Result<()> {
         self.ask("SEND", &[("destination", destination)], body)
     }

@@ -1,4 +1,4 @@
-//! What a running broker says of itself, and what the system says of it.
+//! Reads and polls a running broker's monitoring endpoints and its `/proc` statistics.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,37 +10,37 @@ use serde_json::Value;
 use crate::binaries;
 use crate::server::{Launch, PATIENCE, Server};
 
-/// How often a figure is asked for while it is not yet what it should become.
+/// Delay between polls while waiting for a condition.
 pub const ASK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The broker under test with this configuration, and with monitoring.
+/// Starts the broker under test in nats-server mode, with `config` and monitoring enabled.
 ///
 /// # Errors
-/// There is no binary, or it does not start.
+/// The binary is missing or fails to start.
 pub fn start(config: &str) -> Result<Server> {
     Launch::nats_server(&binaries::broker()?, &format!("http: \"127.0.0.1:-1\"\n{config}"))?.start()
 }
 
-/// `mainstem serve` with this YAML file.
+/// Starts `mainstem serve` with `yaml` as its configuration file.
 ///
 /// # Errors
-/// There is no binary, or it does not start.
+/// The binary is missing or fails to start.
 pub fn serve(yaml: &str) -> Result<Server> {
     Launch::serve(&binaries::broker()?, yaml)?.start()
 }
 
-/// The JSON document that monitoring serves at `path`.
+/// Fetches the monitoring document at `path` as JSON.
 ///
 /// # Errors
-/// There is none.
+/// The request fails, or the body is not JSON.
 pub fn json(server: &Server, path: &str) -> Result<Value> {
     Ok(serde_json::from_str(&text(server, path)?)?)
 }
 
-/// What monitoring serves at `path`.
+/// Fetches the body of the monitoring endpoint `path`.
 ///
 /// # Errors
-/// There is nothing.
+/// The request fails, or the status is not 200.
 pub fn text(server: &Server, path: &str) -> Result<String> {
     let address = server
         .address("monitoring")
@@ -58,10 +58,10 @@ pub fn text(server: &Server, path: &str) -> Result<String> {
     Ok(body.to_owned())
 }
 
-/// A figure of a monitoring document.
+/// Returns the integer field `name` of the monitoring document at `path`.
 ///
 /// # Errors
-/// There is no such figure.
+/// The document has no such field.
 pub fn figure(server: &Server, path: &str, name: &str) -> Result<u64> {
     let document = json(server, path)?;
     document[name]
@@ -69,10 +69,10 @@ pub fn figure(server: &Server, path: &str, name: &str) -> Result<u64> {
         .with_context(|| format!("{path} has no {name}: {document}"))
 }
 
-/// Returns the document once `holds`. Monitoring announces nothing, so it is asked again and again.
+/// Polls the monitoring document at `path` until `holds` returns true, and returns that document.
 ///
 /// # Errors
-/// It does not hold within [`PATIENCE`]; the message has the last document.
+/// [`WAIT_TIMEOUT`] elapses first; the error includes the last document.
 pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -85,10 +85,10 @@ pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) 
     }
 }
 
-/// Returns once `/metrics` has this line.
+/// Waits until `/metrics` contains exactly this line.
 ///
 /// # Errors
-/// It has not within [`PATIENCE`]; the message has what begins alike.
+/// [`WAIT_TIMEOUT`] elapses first; the error lists the lines with the same metric name.
 pub async fn until_metric(server: &Server, line: &str) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     let name = line.split([' ', '{']).next().unwrap_or_default();
@@ -103,10 +103,10 @@ pub async fn until_metric(server: &Server, line: &str) -> Result<()> {
     }
 }
 
-/// Returns once no client is connected and no client's subscription is left.
+/// Waits until no client is connected and the subscription count is back to `subscriptions_before`.
 ///
 /// # Errors
-/// Some are left after [`PATIENCE`].
+/// Connections or subscriptions remain after [`WAIT_TIMEOUT`].
 pub async fn until_deserted(server: &Server, subscriptions_before: u64) -> Result<()> {
     until(server, "/varz", |varz| varz["connections"] == 0).await?;
     until(server, "/subsz", |subsz| {
@@ -116,10 +116,10 @@ pub async fn until_deserted(server: &Server, subscriptions_before: u64) -> Resul
     Ok(())
 }
 
-/// Returns once the process has at most so many files and sockets open.
+/// Waits until the process has at most `max` open file descriptors.
 ///
 /// # Errors
-/// It has more after [`PATIENCE`].
+/// More are still open after [`WAIT_TIMEOUT`].
 pub async fn until_open_files(server: &Server, most: usize) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -132,7 +132,7 @@ pub async fn until_open_files(server: &Server, most: usize) -> Result<()> {
     }
 }
 
-/// Memory of the process in bytes: what it has now, and the most it ever had.
+/// Current and peak resident memory of a process, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
     pub resident: u64,
@@ -140,7 +140,7 @@ pub struct Memory {
 }
 
 /// # Errors
-/// The process is gone, or the system does not tell.
+/// The process has exited, or `/proc` does not report its memory.
 pub fn memory(server: &Server) -> Result<Memory> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid()))?;
     let bytes = |name: &str| -> Result<u64> {
@@ -154,10 +154,10 @@ pub fn memory(server: &Server) -> Result<Memory> {
     })
 }
 
-/// Files and sockets that the process has open.
+/// Returns the number of open file descriptors of the process, including sockets.
 ///
 /// # Errors
-/// The process is gone.
+/// The process has exited.
 pub fn open_files(server: &Server) -> Result<usize> {
     Ok(std::fs::read_dir(format!("/proc/{}/fd", server.pid()))?.count())
 }

@@ -1,4 +1,4 @@
-//! A client that shows every frame: for tests that look at the protocol itself, or break it.
+//! A raw NATS client that exposes every frame, for tests that inspect or violate the protocol.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -12,10 +12,10 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long a frame may take; a broker that works needs a thousandth of it.
+/// Limit for reading or writing one frame; about a thousand times what a healthy broker needs.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// One frame from the server. A PING is answered instead of shown.
+/// A frame from the server. PINGs are answered automatically and never returned.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
     Info(Value),
@@ -26,12 +26,12 @@ pub enum Frame {
     Message(Message),
 }
 
-/// A delivery.
+/// A MSG or HMSG delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     pub subject: String,
     pub sid: String,
-    /// Empty: no reply subject.
+    /// Reply subject, or empty if there is none.
     pub reply: String,
     /// The header block, empty for a plain message.
     pub headers: Vec<u8>,
@@ -46,21 +46,21 @@ pub struct Wire<S> {
 }
 
 impl Wire<TcpStream> {
-    /// Opens a connection that has said nothing yet.
+    /// Opens a TCP connection without sending CONNECT.
     ///
     /// # Errors
-    /// The server does not accept it.
+    /// The connection fails.
     pub async fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
-        // Many small writes in a row would each wait for the other side's delayed acknowledgement.
+        // Without this, Nagle's algorithm makes consecutive small writes wait for delayed ACKs.
         stream.set_nodelay(true)?;
         Ok(Self::new(stream))
     }
 
-    /// Opens a connection and logs in with these fields of CONNECT.
+    /// Opens a connection and logs in, with `fields` added to CONNECT.
     ///
     /// # Errors
-    /// The server does not accept it, or refuses the login.
+    /// The connection fails, or the server refuses the login.
     pub async fn login(address: SocketAddr, fields: &str) -> Result<Self> {
         let mut wire = Self::open(address).await?;
         wire.connect(fields).await?;
@@ -77,7 +77,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
         }
     }
 
-    /// The stream again, for a layer to be put on it. Whatever was read too far is lost.
+    /// Returns the underlying stream, for example to wrap it in TLS. Buffered input is lost.
     #[must_use]
     pub fn into_stream(self) -> S
     where
@@ -86,21 +86,20 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
         self.reader.into_inner().unsplit(self.writer)
     }
 
-    /// Reads INFO, sends CONNECT with these fields, and returns INFO once the server has answered a PING.
+    /// Reads INFO, then logs in with `fields` added to CONNECT. Returns that first INFO.
     ///
     /// # Errors
-    /// The server refuses.
+    /// The server refuses the login.
     pub async fn connect(&mut self, fields: &str) -> Result<Value> {
         let info = self.info().await?;
         self.hello(fields).await?;
         Ok(info)
     }
 
-    /// Sends CONNECT with these fields, and returns once the server has answered a PING, and said the INFO that
-    /// follows the first PONG.
+    /// Sends CONNECT with `fields` added, then a PING. Waits for the PONG and for the INFO that follows the first PONG.
     ///
     /// # Errors
-    /// The server refuses.
+    /// The server refuses the login.
     pub async fn hello(&mut self, fields: &str) -> Result<()> {
         let comma = if fields.is_empty() { "" } else { "," };
         let line = format!(
@@ -112,7 +111,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     }
 
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn send(&mut self, bytes: impl AsRef<[u8]>) -> Result<()> {
         timeout(PATIENCE, self.writer.write_all(bytes.as_ref()))
             .await
@@ -120,24 +119,24 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
         Ok(self.writer.flush().await?)
     }
 
-    /// Says that nothing more will be sent; what the server sends can still be read.
+    /// Half-closes the connection. The server's output can still be read.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn shutdown(&mut self) -> Result<()> {
         Ok(self.writer.shutdown().await?)
     }
 
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn publish(&mut self, subject: &str, payload: impl AsRef<[u8]>) -> Result<()> {
         self.send(publication(subject, payload)).await
     }
 
-    /// The next frame is INFO.
+    /// Reads the next frame, which must be INFO.
     ///
     /// # Errors
-    /// It is not.
+    /// Another frame arrives.
     pub async fn info(&mut self) -> Result<Value> {
         match self.frame().await? {
             Frame::Info(info) => Ok(info),
@@ -145,10 +144,10 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
         }
     }
 
-    /// The next message; INFO is skipped.
+    /// Reads the next message, skipping INFO frames.
     ///
     /// # Errors
-    /// Something else comes, or nothing.
+    /// Another frame arrives, or the wait times out.
     pub async fn message(&mut self) -> Result<Message> {
         loop {
             match self.frame().await? {
@@ -159,10 +158,10 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
         }
     }
 
-    /// Sends PING and returns the messages that come before its PONG: all that earlier commands caused.
+    /// Sends PING and returns the messages that arrive before the PONG, which include all those caused by earlier commands.
     ///
     /// # Errors
-    /// The connection ends, or the server complains.
+    /// The connection closes, or the server sends `-ERR`.
     pub async fn round_trip(&mut self) -> Result<Vec<Message>> {
         self.send("PING\r\n").await?;
         let mut messages = Vec::new();
@@ -176,10 +175,10 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
         }
     }
 
-    /// Reads to the end of the connection; the texts of all `-ERR` lines on the way.
+    /// Reads until the connection closes, and returns the text of every `-ERR` received.
     ///
     /// # Errors
-    /// The server says something that is no frame, or keeps the connection.
+    /// A frame is malformed, or the connection stays open.
     pub async fn end(&mut self) -> Result<Vec<String>> {
         let mut errors = Vec::new();
         while let Some(frame) = self.next().await? {
@@ -191,15 +190,15 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     }
 
     /// # Errors
-    /// As [`Wire::next`], and when the connection has ended.
+    /// As for [`Wire::next`], or the connection has closed.
     pub async fn frame(&mut self) -> Result<Frame> {
         self.next().await?.context("the server closed the connection")
     }
 
-    /// The next frame; `None` once the connection has ended.
+    /// Reads the next frame; `None` once the connection has closed.
     ///
     /// # Errors
-    /// Nothing came for [`PATIENCE`], or something that is no frame.
+    /// Nothing arrives within [`WAIT_TIMEOUT`], or the frame is malformed.
     pub async fn next(&mut self) -> Result<Option<Frame>> {
         timeout(PATIENCE, self.read_frame())
             .await
@@ -258,7 +257,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     }
 }
 
-/// The bytes of a PUB.
+/// Encodes a PUB command.
 pub fn publication(subject: &str, payload: impl AsRef<[u8]>) -> Vec<u8> {
     let payload = payload.as_ref();
     let mut bytes = format!("PUB {subject} {}\r\n", payload.len()).into_bytes();
@@ -268,8 +267,8 @@ pub fn publication(subject: &str, payload: impl AsRef<[u8]>) -> Vec<u8> {
 }
 
 fn is_end(kind: ErrorKind) -> bool {
-    // A server that closes while bytes of ours are unread resets the connection; TLS without close_notify is the
-    // same to a test.
+    // A server that closes with unread input resets the connection. A TLS close without `close_notify` also counts as a normal
+    // close.
     matches!(
         kind,
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof

@@ -1,4 +1,4 @@
-//! Clients that take all they can, say nothing, or say nonsense: nobody else notices, and nothing stays behind.
+//! Greedy, silent and malformed clients must not affect other clients or leak resources.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,10 +17,10 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Subscriptions of a client that floods.
+/// Number of subscriptions that the flooding client creates.
 const FLOOD: u64 = 100_000;
 
-/// Two clients that talk until they are told to stop; how often each had its answer.
+/// Runs request-reply rounds between two clients until `stop` is set. Returns the number of rounds.
 async fn talk(address: SocketAddr, fields: &'static str, stop: Arc<AtomicBool>) -> Result<u64> {
     let mut asking = Wire::login(address, fields).await?;
     let mut answering = Wire::login(address, fields).await?;
@@ -55,7 +55,7 @@ async fn flood(subject: impl Fn(u64) -> String) -> Result<()> {
         .collect();
     flooding.send(lines).await?;
     flooding.round_trip().await?;
-    // The flood, and the two that talk.
+    // The count may also include the two subscriptions of `ping_pong`.
     until(&server, "/subsz", |subsz| {
         subsz["num_subscriptions"]
             .as_u64()
@@ -107,13 +107,13 @@ async fn subscriptions_of_one_connection_are_bounded() -> Result<()> {
     Ok(())
 }
 
-/// A connection that is closed with unread bytes is reset, and who still sends may never read why.
+/// Closing a socket with unread input resets it, so a client that is still sending could miss the error.
 #[tokio::test]
 async fn who_is_refused_in_the_middle_of_a_payload_reads_why() -> Result<()> {
     let server = start("max_payload: 1000")?;
     let mut stream = TcpStream::connect(server.nats_address()?).await?;
     stream.write_all(b"CONNECT {}\r\nPUB a 1000000\r\n").await?;
-    // The error is on its way, and the connection as good as closed.
+    // Wait until the server has sent the error and started closing the connection.
     until(&server, "/connz", |connz| connz["num_connections"] == 0).await?;
     stream.write_all(&vec![b'x'; 1_000_000]).await?;
     let mut said = String::new();
@@ -123,15 +123,16 @@ async fn who_is_refused_in_the_middle_of_a_payload_reads_why() -> Result<()> {
 }
 
 const GUARDED: &str = "authorization { user: u, password: p, timeout: 2 }";
-/// The same, for clients that say who they are: however late that is.
+/// Like `SHORT_AUTH_TIMEOUT`, but long enough that a slow login never times out.
 const PATIENT: &str = "authorization { user: u, password: p, timeout: 60 }";
 const USER: &str = r#""user":"u","pass":"p""#;
 
-/// Idle clients take all files that they can get: further ones are told so, and what there is for the store is left.
+/// Idle clients open as many connections as they can. Further clients get an error, and the descriptors reserved for storage
+/// stay available.
 #[tokio::test]
 async fn open_files_are_kept_back_for_the_store() -> Result<()> {
     const FILES: usize = 300;
-    // Under another name the same binary needs no argument.
+    // Resolve symbolic links: under the name `nats-server`, the binary would not take the `nats-server` subcommand.
     let broker = std::fs::canonicalize(binaries::broker()?)?;
     let launch = Launch::program(Path::new("/bin/sh"), "Server is ready")?;
     let store = launch.folder().join("store");
@@ -170,7 +171,7 @@ async fn open_files_are_kept_back_for_the_store() -> Result<()> {
     until_accepted(server.nats_address()?).await
 }
 
-/// Returns when a client gets in: those before it may still be leaving.
+/// Retries until a login succeeds, because the broker may still be closing earlier connections.
 async fn until_accepted(address: SocketAddr) -> Result<()> {
     while Wire::login(address, "").await.is_err() {
         tokio::task::yield_now().await;
@@ -212,7 +213,7 @@ async fn a_trickle_does_not_put_the_auth_timeout_off() -> Result<()> {
             }
             _ = pace.tick() => {}
         }
-        // Refused once the server has closed; the answer is read above.
+        // The write fails once the server has closed. Its error is read above.
         drop(wire.send([byte]).await);
     }
     bail!("a whole line could be sent")
@@ -238,7 +239,7 @@ async fn a_command_one_byte_at_a_time_is_a_command() -> Result<()> {
 async fn who_does_not_answer_pings_is_stale() -> Result<()> {
     let server = start("ping_interval: \"1s\"\nping_max: 2")?;
     let address = server.nats_address()?;
-    // Never read, so never answered.
+    // This socket is never read, so it never answers a PING.
     let deaf = TcpStream::connect(address).await?;
     let mut good = Wire::login(address, "").await?;
     let staleness = until(&server, "/varz", |varz| {
@@ -271,11 +272,11 @@ async fn a_half_closed_socket_ends_the_connection() -> Result<()> {
     Ok(())
 }
 
-/// Connects, and leaves in one of several ways.
+/// Connects and disconnects at one of several stages, chosen by `number`.
 async fn come_and_go(address: SocketAddr, number: u64) -> Result<()> {
     let mut wire = Wire::open(address).await?;
     if number.is_multiple_of(5) {
-        // INFO stays unread: the system resets the connection.
+        // Dropping the socket with INFO unread resets the connection.
         return Ok(());
     }
     wire.connect("").await?;
@@ -316,7 +317,7 @@ async fn thousands_that_come_and_go_leave_nothing_behind() -> Result<()> {
     come_and_go_all(address, 2000..5000).await?;
     until_deserted(&server, subscriptions).await?;
     let grown = memory(&server)?.resident.saturating_sub(after_two);
-    // The last 10,000 closed connections are remembered for monitoring.
+    // Allow some growth: monitoring keeps the last 10,000 closed connections.
     ensure!(
         grown < 16 << 20,
         "grew by {grown} bytes over the last 3,000 connections"
@@ -325,7 +326,7 @@ async fn thousands_that_come_and_go_leave_nothing_behind() -> Result<()> {
     until_open_files(&server, files).await
 }
 
-/// `-ERR` and the end, or only the end.
+/// Malformed inputs, each with the `-ERR` texts expected before the server closes the connection.
 const NONSENSE: [(&[u8], &[&str]); 12] = [
     (b"NONSENSE\r\n", &["Unknown Protocol Operation"]),
     (b"\xff\xfe\xfd\r\n", &["Unknown Protocol Operation"]),
@@ -341,7 +342,7 @@ const NONSENSE: [(&[u8], &[&str]); 12] = [
     (b"-ERR 'you'\r\n", &[]),
 ];
 
-/// Publishes numbers on "steady" until told to stop, then their count.
+/// Publishes consecutive numbers on "steady" until `stop` is set, then "end". Returns how many numbers it sent.
 async fn publish_numbers(address: SocketAddr, stop: Arc<AtomicBool>) -> Result<u64> {
     let mut wire = Wire::login(address, USER).await?;
     let mut next = 0;
@@ -358,7 +359,7 @@ async fn publish_numbers(address: SocketAddr, stop: Arc<AtomicBool>) -> Result<u
     Ok(next)
 }
 
-/// Reads numbers from "steady" in their order, up to "end"; returns their count.
+/// Reads numbers from "steady" up to "end", checking their order. Returns their count.
 async fn read_numbers(mut wire: Wire<TcpStream>) -> Result<u64> {
     for next in 0.. {
         let payload = String::from_utf8(wire.message().await?.payload)?;
@@ -389,11 +390,11 @@ async fn nonsense_of_one_does_not_disturb_another() -> Result<()> {
             let mut wire = Wire::login(address, USER).await?;
             wire.send("SUB mine 1\r\n").await?;
             wire.round_trip().await?;
-            // The rest of a long line is refused.
+            // The write may fail, because the server closes partway through an overlong line.
             drop(wire.send(bytes).await);
             let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]).into_owned();
             let said = wire.end().await.with_context(|| shown.clone())?;
-            // A reset, for bytes of ours that were not read, may overtake the error.
+            // A reset caused by unread input can discard the error before it is read.
             let overtaken = bytes.len() > 4096 && said.is_empty();
             ensure!(overtaken || said == *errors, "{shown}: {said:?}");
         }
@@ -405,7 +406,7 @@ async fn nonsense_of_one_does_not_disturb_another() -> Result<()> {
     until_deserted(&server, figure(&server, "/subsz", "num_subscriptions")?).await
 }
 
-/// As `drain` of the clients does it.
+/// Client libraries rely on this in `drain`: UNSUB and a flush must still deliver earlier messages.
 #[tokio::test]
 async fn who_unsubscribes_has_what_was_flushed_before_however_slow_its_worker_is() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, "limits: { workers: 2 }")?;

@@ -1,6 +1,6 @@
-//! Nodes that show each other certificates.
+//! Tests of mutual TLS between cluster nodes.
 
-#[allow(dead_code)] // it has more than this file uses
+#[allow(dead_code)] // This file uses only part of the module.
 mod common;
 
 use std::io::{Read as _, Write as _};
@@ -31,12 +31,12 @@ async fn works(cluster: &Cluster) -> Result<()> {
         let answer: serde_json::Value = serde_json::from_slice(&answer.payload)?;
         ensure!(answer["seq"] == node + 1, "{answer}");
     }
-    // HTTP/2 in clear text, as a node without certificates speaks it: the port says nothing a stranger understands.
+    // Send a plaintext HTTP/2 preface, as a node without TLS would. The port may respond only with a TLS alert.
     let mut stranger = TcpStream::connect(cluster.peer_address(0))?;
     stranger.set_read_timeout(Some(Duration::from_secs(20)))?;
     stranger.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")?;
     let mut said = Vec::new();
-    // It is closed, or reset.
+    // The connection may be closed or reset.
     let _ = stranger.read_to_end(&mut said);
     const ALERT: u8 = 21;
     ensure!(said.is_empty() || said[0] == ALERT, "{said:?}");

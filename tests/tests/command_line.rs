@@ -1,4 +1,4 @@
-//! The binary as a shell sees it: what it prints where, and its exit codes.
+//! Tests of the command line: standard output, standard error and exit codes.
 
 #![allow(clippy::unwrap_used)]
 

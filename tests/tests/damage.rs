@@ -1,6 +1,6 @@
-//! A flipped byte and a cut end in each kind of file: damage is said, and never served as data.
+//! Flips a bit in, or truncates, each kind of store file, and checks that the damage is reported and never served as data.
 //!
-//! `DAMAGE_SEED` selects other offsets.
+//! `DAMAGE_SEED` selects different offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,10 +19,10 @@ use serde_json::json;
 use tempfile::TempDir;
 
 const STREAM: &str = "kept";
-/// How far the watermark may be behind what is durable, and more.
+/// Long enough for the watermark file to catch up with the durable log.
 const WATERMARK_LAG: Duration = Duration::from_secs(3);
 
-/// A store that is whole, and what was acknowledged into it.
+/// An undamaged store and the messages that it acknowledged.
 struct Original {
     folder: TempDir,
     messages: BTreeMap<u64, String>,
@@ -30,14 +30,14 @@ struct Original {
     is_cleaned: bool,
 }
 
-/// What a broker does with a damaged store.
+/// The broker's reaction to a damaged store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// Nothing was lost: what was damaged is not needed, or is there twice.
+    /// Nothing was lost: the damaged data was unused or redundant.
     Whole,
-    /// It does not start, and says what is damaged.
+    /// The broker refuses to start and reports the damage.
     Refused,
-    /// It reads and does not write, and says what is damaged.
+    /// The broker runs read-only and reports the damage.
     ReadOnly,
 }
 
@@ -106,7 +106,7 @@ async fn churn(api: &mut Api, messages: &mut BTreeMap<u64, String>, folder: &Pat
     .await
 }
 
-/// A store with files of every kind: some that a clean stop left, some in the middle of being written.
+/// Builds a store with every kind of file: some closed by a clean stop, some left open by a kill.
 async fn original(is_cleaned: bool) -> Result<Original> {
     let live = tempfile::tempdir()?;
     // A small disk has small segments, and purges its log early.
@@ -134,7 +134,7 @@ async fn original(is_cleaned: bool) -> Result<Original> {
     })
 }
 
-/// The kind of a file, by its name; `None`: it holds nothing that could be lost.
+/// Classifies a file by directory and name. Returns `None` if it holds no data that could be lost.
 fn kind(file: &Path) -> Option<String> {
     let name = file.file_name()?.to_str()?;
     let folder = file.parent()?.file_name()?.to_str()?;
@@ -163,7 +163,7 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(all)
 }
 
-/// One file of each kind, the largest.
+/// Returns the largest file of each kind.
 fn one_of_each(folder: &Path) -> Result<BTreeMap<String, PathBuf>> {
     let mut kinds: BTreeMap<String, (u64, PathBuf)> = BTreeMap::new();
     for file in files(folder)? {
@@ -187,7 +187,7 @@ enum Harm {
     CutAtRecord,
 }
 
-/// The offset of a random MANIFEST record: `[checksum u32][length u16][type u8][data]`, in blocks of 32 KiB.
+/// Returns the offset of a random MANIFEST record. Records are `[checksum u32][length u16][type u8][data]`, in blocks of 32 KiB.
 fn record(bytes: &[u8], random: &mut Random) -> u64 {
     let (mut offsets, mut at) = (Vec::new(), 0);
     while let Some(header) = bytes.get(at..at + 7) {
@@ -203,7 +203,7 @@ fn record(bytes: &[u8], random: &mut Random) -> u64 {
 
 fn harm(file: &Path, harm: Harm, random: &mut Random) -> Result<u64> {
     let mut bytes = std::fs::read(file)?;
-    // Files are allocated ahead: what is behind the last byte that is not zero was never written.
+    // Files are preallocated, so trailing zeros were never written.
     let end = bytes
         .iter()
         .rposition(|byte| *byte != 0)
@@ -223,7 +223,7 @@ fn harm(file: &Path, harm: Harm, random: &mut Random) -> Result<u64> {
     Ok(at)
 }
 
-/// Reads every message by its sequence: it is what was stored, or there is an error. Returns the missing ones.
+/// Reads every message by sequence and checks that none is altered. Returns the sequences whose read failed.
 async fn missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<Vec<u64>> {
     let mut missing = Vec::new();
     for (sequence, stored) in messages {
@@ -266,7 +266,7 @@ fn check_unchanged(folder: &Path, before: &Contents) -> Result<()> {
     Ok(())
 }
 
-/// Starts a broker on the store, and finds out what it makes of it.
+/// Starts a broker on the damaged store, checks its behavior and classifies the outcome.
 async fn judge(kind: &str, folder: &Path, original: &Original) -> Result<Outcome> {
     let before = contents(folder)?;
     let mut server = match start(folder) {
@@ -313,7 +313,7 @@ async fn judge(kind: &str, folder: &Path, original: &Original) -> Result<Outcome
     Ok(Outcome::ReadOnly)
 }
 
-/// Whether a line of the loss report covers this sequence of the stream.
+/// Returns whether a line of the loss report covers `sequence` of the test stream.
 fn covers(line: &str, sequence: u64) -> bool {
     let number = |label| line.split_once(label)?.1.split(' ').next()?.parse::<u64>().ok();
     let range = number(": sequences ").zip(number(" to "));
@@ -323,7 +323,8 @@ fn covers(line: &str, sequence: u64) -> bool {
             || range.is_some_and(|(first, last)| (first..=last).contains(&sequence)))
 }
 
-/// `mainstem doctor` finds the damage. After `--accept-loss` the broker works, and lacks only what was reported.
+/// Checks that `mainstem doctor` finds the damage, and that after `--accept-loss` the broker works and lacks only the reported
+/// messages.
 async fn go_on(kind: &str, folder: &Path, original: &Original) -> Result<String> {
     let doctor = |arguments: &[&str]| {
         let data = store(folder).join("jetstream");
@@ -345,7 +346,7 @@ async fn go_on(kind: &str, folder: &Path, original: &Original) -> Result<String>
     let accepted = doctor(&["--accept-loss"])?;
     let said = String::from_utf8_lossy(&accepted.stderr);
     if !accepted.status.success() {
-        // Of a folder that says nothing of its format, nothing is known.
+        // Without a valid `FORMAT` file, the directory cannot be interpreted or repaired.
         ensure!(kind.ends_with("/FORMAT"), "loss is not accepted: {said}");
         return Ok(format!("loss is not accepted: {}", said.trim()));
     }
@@ -359,7 +360,7 @@ async fn go_on(kind: &str, folder: &Path, original: &Original) -> Result<String>
         "{count} are gone: {said}"
     );
     if api.state(STREAM).await.is_err() {
-        // The name may be lost too.
+        // The stream's name may be lost too, in which case the report cannot name it.
         let is_reported = |line: &str| covers(line, 1) || line.contains("streams created by those entries");
         ensure!(
             said.lines().any(is_reported),
@@ -385,7 +386,7 @@ async fn go_on(kind: &str, folder: &Path, original: &Original) -> Result<String>
     Ok(format!("goes on without {count}"))
 }
 
-/// Applies each harm, to a fresh copy, to each kind of file whose name contains `part`.
+/// Applies each corruption to each kind of file whose name contains `part`, using a fresh copy of the store each time.
 async fn damage(original: &Original, part: &str, harms: &[Harm]) -> Result<()> {
     let seed = std::env::var("DAMAGE_SEED").map_or(Ok(1), |seed| seed.parse())?;
     let mut random = Random::new(seed);

@@ -1,4 +1,4 @@
-//! Dashboards and alerts of `deploy/chart/monitoring`: what they name is there.
+//! Checks that the metrics and documentation pages referenced by the dashboards and alerts in `deploy/chart/monitoring` exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,7 +35,7 @@ fn alerts() -> Result<String> {
     )?)
 }
 
-/// The metrics of ours that a text names.
+/// Returns the broker metric names that occur in `text`.
 fn named(text: &str) -> BTreeSet<&str> {
     text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("mainstem_") || word.starts_with("process_"))
@@ -51,7 +51,7 @@ fn cli(server: &Server, line: &str) -> Result<String> {
     kafka::run(&mut command, "")
 }
 
-/// A scrape of a broker with a queue backlog, a lagging consumer group and a bridge that cannot connect.
+/// Returns the metrics of a broker with a queue backlog, a lagging consumer group and a bridge that cannot connect.
 async fn scrape_with_backlogs() -> Result<String> {
     let silent_peer = TcpListener::bind("127.0.0.1:0")?;
     let server = kafka::start(&format!(
@@ -67,7 +67,7 @@ async fn scrape_with_backlogs() -> Result<String> {
     ] {
         cli(&server, line)?;
     }
-    // Through AMQP, so that an exchange has samples too.
+    // Publish through AMQP so that the exchange metrics have samples too.
     let mut publisher = amqp::Client::connect(amqp::address(&server)?).await?;
     publisher.confirm().await?;
     ensure!(publisher.put("jobs.eu", "b").await?, "the publish was rejected");
@@ -124,7 +124,7 @@ async fn every_metric_that_is_shown_or_watched_is_there() -> Result<()> {
             for node in 0..cluster.len() {
                 served += &watch::text(cluster.node(node), "/metrics")?;
             }
-            // Names at the beginnings of lines have values; those in comments may have none.
+            // Count only metrics with samples: a name in a `# HELP` or `# TYPE` line may have none.
             let served: BTreeSet<&str> = served
                 .lines()
                 .filter_map(|line| line.split(['{', ' ']).next())
@@ -176,7 +176,7 @@ fn every_alert_says_what_to_do_and_where_it_is_explained() -> Result<()> {
     Ok(())
 }
 
-/// An empty anchor is the page itself.
+/// Returns whether `page` has a heading with this anchor. An empty anchor always matches.
 fn has_heading(page: &Path, anchor: &str) -> Result<bool> {
     let text = fs::read_to_string(page).with_context(|| page.display().to_string())?;
     let mut headings = text

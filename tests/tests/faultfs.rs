@@ -1,4 +1,4 @@
-//! The undo log that crash tests stand on loses what was not synced, and nothing else.
+//! Tests the power failure simulation that the crash tests rely on: it must discard unsynced writes and nothing else.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use mainstem_tests::faultfs::{Loss, Power};
 use mainstem_tests::random::Random;
 use tempfile::TempDir;
 
-/// A folder whose power fails.
+/// A directory subject to simulated power failures.
 struct Disk {
     folder: TempDir,
     power: Power,
@@ -20,8 +20,8 @@ impl Disk {
         Ok(Disk { folder, power })
     }
 
-    /// Runs a script in the folder. `put` and `add` write a file as programs do: the shell's own output is buffered by
-    /// stdio, which is not seen.
+    /// Runs a shell script in the directory. Scripts write files with `put` and `add` (append), because shell redirection writes
+    /// through stdio, which faultfs does not intercept.
     fn run(&self, script: &str) -> Result<()> {
         let helpers = r"
             put() { dd of=$1 status=none; }

@@ -1,13 +1,13 @@
-//! Our broker, in its nats-server personality, says what nats-server said.
+//! Replays transcripts recorded from nats-server against the broker in nats-server mode, and compares the responses.
 //!
-//! `GOLDEN=text` replays only the scenarios whose `file: name` contains it. The transcripts are recorded
-//! anew by `cargo run --release -p mainstem-tests --bin golden -- record --server PATH`.
+//! `GOLDEN=text` replays only the scenarios whose `file: name` contains `text`. To record the transcripts again, run `cargo run
+//! --release -p mainstem-tests --bin golden -- record --server PATH`.
 
 use mainstem_tests::binaries;
 use mainstem_tests::golden::library::Library;
 use mainstem_tests::golden::replay::{Subject, replay};
 
-/// Scenarios in which we differ on purpose, and why.
+/// Scenarios in which the broker deliberately differs from nats-server, each with the reason.
 const DEVIATIONS: &[(&str, &str)] = &[
     (
         "hpub-leading-zeros-are-kept",

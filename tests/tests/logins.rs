@@ -1,4 +1,4 @@
-//! Who is asked to log in; logins that take long, and logins that fail, hold nobody up.
+//! NATS authentication: when credentials are required, and that slow or failing logins do not delay other clients.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use mainstem_tests::watch::{start, until};
 use mainstem_tests::wire::Wire;
 use tokio::task::JoinSet;
 
-/// Of "a long enough password": some 50 ms of work.
+/// The hash is the bcrypt of "a long enough password", and takes about 50 ms to verify.
 const CONFIG: &str = "authorization { timeout: 60, users: [ \
     { user: hashed, password: \"$2a$10$upWqyqZHbSTOX7fcFPwoHOPoaOD15KOsVCaQuZDuWEVMgl3at6W3S\" }, \
     { user: plain, password: p } ] }";
@@ -18,7 +18,7 @@ const WRONG: &str = r#""user":"hashed","pass":"a wrong password""#;
 const LOGINS: usize = 100;
 const ROUNDS: usize = 100;
 
-/// Logs in with the wrong password; returns once the server has said so.
+/// Connects with a wrong password and a pipelined publish, and waits for the authorization error.
 async fn refused(address: SocketAddr) -> Result<()> {
     let mut wire = Wire::open(address).await?;
     wire.info().await?;
@@ -43,7 +43,7 @@ async fn slow_password_checks_do_not_delay_messages() -> Result<()> {
     for _ in 0..LOGINS {
         logins.spawn(refused(address));
     }
-    // All of them are connected, so most are being checked or wait for it.
+    // Once all have connected, most logins are still being verified or queued.
     until(&server, "/varz", |varz| varz["total_connections"] == LOGINS + 2).await?;
     for round in 0..ROUNDS {
         asking.publish("questions", round.to_string()).await?;
@@ -80,7 +80,7 @@ async fn commands_behind_a_slow_login_wait_and_are_not_lost() -> Result<()> {
     reader.round_trip().await?;
     let mut wire = Wire::open(address).await?;
     wire.info().await?;
-    // More than one read holds, all behind the CONNECT that is being checked.
+    // Pipeline more data than one read can hold after the CONNECT that is being verified.
     let many: String = (0..20_000)
         .map(|number| format!("PUB a 5\r\n{number:05}\r\n"))
         .collect();
@@ -115,7 +115,7 @@ async fn who_leaves_during_the_check_leaves_nothing() -> Result<()> {
     Ok(())
 }
 
-/// As nats-server 2.14.5: some clients show the system user's password only when they are asked.
+/// Matches nats-server 2.14.5. Some clients send the system user's password only if INFO has `auth_required`.
 #[tokio::test]
 async fn a_system_account_alone_asks_for_credentials_and_a_guest_user_does_not() -> Result<()> {
     let system = "accounts { $SYS { users: [{user: s, pass: s}] } }";

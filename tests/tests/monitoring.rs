@@ -1,4 +1,4 @@
-//! Monitoring of a running broker: what it says of a client that does known things.
+//! NATS monitoring endpoints, checked against a client with known traffic.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -24,7 +24,7 @@ async fn connect(server: &Server) -> Result<Client> {
         .await?)
 }
 
-/// Returns once the broker has done all that the client sent before.
+/// Waits until the broker has processed everything that the client sent, using a request with no responders.
 async fn round_trip(client: &Client) -> Result<()> {
     ensure!(
         client.request("nobody", "".into()).await.is_err(),
@@ -33,7 +33,7 @@ async fn round_trip(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Status line and body of an answer.
+/// Sends a GET to the monitoring port, and returns the status line and body.
 fn get(server: &Server, path: &str) -> Result<(String, String)> {
     let address: SocketAddr = server.address("monitoring")?;
     let mut stream = TcpStream::connect(address)?;
@@ -53,7 +53,7 @@ fn json(server: &Server, path: &str) -> Result<Value> {
     Ok(serde_json::from_str(&body)?)
 }
 
-/// Asks until the connection is closed: there is no event to wait for.
+/// Polls `/connz` until it lists connection `cid` as closed, and returns its entry.
 async fn closed_connection(server: &Server, cid: u64) -> Result<Value> {
     loop {
         let connz = json(server, &format!("/connz?state=closed&cid={cid}"))?;
@@ -64,7 +64,7 @@ async fn closed_connection(server: &Server, cid: u64) -> Result<Value> {
     }
 }
 
-/// The kind of each value, so that two answers can be compared without their figures.
+/// Replaces each value with its type name, so that responses can be compared by structure.
 fn shape(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields
@@ -95,13 +95,13 @@ async fn varz_has_nats_servers_fields_and_the_clients_traffic() -> Result<()> {
     let mut ours = json(&server, "/varz")?;
     for varz in [&mut recorded, &mut ours] {
         let fields = varz.as_object_mut().context("an object")?;
-        // Flags of nats-server's inner workings, and addresses that depend on the machine.
+        // Ignore nats-server's internal flags, and fields that depend on the host or the build.
         for optional in ["feature_flags", "connect_urls", "http_req_stats", "git_commit"] {
             fields.remove(optional);
         }
     }
     assert_eq!(shape(&ours), shape(&recorded));
-    // The request to nobody is the fourth message, its answer the third.
+    // The request of `round_trip` counts as the fourth incoming message.
     assert_eq!(
         (&ours["connections"], &ours["total_connections"]),
         (&json!(1), &json!(1))

@@ -1,4 +1,4 @@
-//! Queue groups whose members come and go while messages are published, on two workers.
+//! Queue groups whose members join and leave while messages are published, on two workers.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -16,20 +16,20 @@ use tokio::time::timeout;
 
 const TWO_WORKERS: &str = "limits:\n  workers: 2\n";
 
-/// Members that come and go; more than there are workers.
+/// Number of members that repeatedly join and leave; more than the number of workers.
 const MEMBERS: u64 = 6;
 const MESSAGES: u64 = 10_000;
-/// Messages between two round trips of the publisher.
+/// Number of messages per publisher round trip.
 const BATCH: u64 = 100;
 
-/// What became of one message, by its number.
+/// The outcome of one message, with its number.
 #[derive(Debug)]
 enum Fate {
     Delivered(u64),
     NoResponders(u64),
 }
 
-/// Tells what came on a member's connection.
+/// Reports the messages that a member received as delivered.
 async fn report(fates: &mpsc::Sender<Fate>, messages: Vec<Message>) -> Result<()> {
     for message in messages {
         let number = String::from_utf8(message.payload)?.parse()?;
@@ -38,8 +38,9 @@ async fn report(fates: &mpsc::Sender<Fate>, messages: Vec<Message>) -> Result<()
     Ok(())
 }
 
-/// Joins the group and leaves it, again and again, on the same connection or on a new one. Whatever the server
-/// chose it for is on the wire before the PONG that follows its UNSUB.
+/// Repeatedly joins and leaves the group, on the same connection or a new one, and returns the number of cycles.
+///
+/// Messages that the server assigned to this member are sent before the PONG that follows its UNSUB.
 async fn come_and_go(
     address: SocketAddr,
     member: u64,
@@ -55,7 +56,7 @@ async fn come_and_go(
         }
         wire.send("UNSUB 1\r\n").await?;
         report(&fates, wire.round_trip().await?).await?;
-        // A message that another worker had sent on its way comes now or never; a second PONG is behind it.
+        // A message still in flight from another worker arrives before a second PONG, or not at all.
         report(&fates, wire.round_trip().await?).await?;
         times += 1;
         if member.is_multiple_of(2) && times.is_multiple_of(8) {
@@ -65,7 +66,7 @@ async fn come_and_go(
     Ok(times)
 }
 
-/// Stays in the group to the end.
+/// Remains in the group until the test ends.
 async fn stay(mut wire: Wire<TcpStream>, fates: mpsc::Sender<Fate>) -> Result<()> {
     while let Ok(message) = wire.message().await {
         report(&fates, vec![message]).await?;
@@ -73,7 +74,7 @@ async fn stay(mut wire: Wire<TcpStream>, fates: mpsc::Sender<Fate>) -> Result<()
     Ok(())
 }
 
-/// Publishes all messages with a reply subject, and tells of those that nobody was there for.
+/// Publishes all messages with a reply subject, and reports those that get a no-responders reply.
 async fn request(address: SocketAddr, fates: mpsc::Sender<Fate>) -> Result<()> {
     let mut wire = Wire::login(address, "").await?;
     wire.send("SUB answers.* 1\r\n").await?;
@@ -91,7 +92,7 @@ async fn request(address: SocketAddr, fates: mpsc::Sender<Fate>) -> Result<()> {
             refused(&fates, &answer).await?;
         }
     }
-    // Answers of the other worker may follow the last PONG; the test ends this task when all are accounted for.
+    // Replies from the other worker may follow the last PONG. The test aborts this task once every message has an outcome.
     loop {
         refused(&fates, &wire.message().await?).await?;
     }
@@ -103,7 +104,7 @@ async fn refused(fates: &mpsc::Sender<Fate>, answer: &Message) -> Result<()> {
     Ok(fates.send(Fate::NoResponders(number.parse()?)).await?)
 }
 
-/// Counts fates until each message has one; fails at the second one of any.
+/// Waits until every message has an outcome, and returns the delivered and refused counts. Fails if a message has two outcomes.
 async fn account(fates: &mut mpsc::Receiver<Fate>) -> Result<(u64, u64)> {
     let (mut delivered, mut refused) = (0, 0);
     let mut known: HashMap<u64, Fate> = HashMap::new();
@@ -129,7 +130,7 @@ async fn account(fates: &mut mpsc::Receiver<Fate>) -> Result<(u64, u64)> {
     Ok((delivered, refused))
 }
 
-/// Runs it all; how many messages were delivered, and how many refused.
+/// Runs the publisher and the members. Returns the delivered and refused counts.
 async fn churn(server: &Server, somebody_stays: bool) -> Result<(u64, u64)> {
     let address = server.nats_address()?;
     let (sender, mut fates) = mpsc::channel(1024);

@@ -1,4 +1,4 @@
-//! Subscribers that do not read are cut, alone.
+//! A subscriber that does not read is disconnected without affecting other clients.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::server::Server;
@@ -14,10 +14,10 @@ const USER_A: &str = r#""user":"a","pass":"p""#;
 const USER_B: &str = r#""user":"b","pass":"p""#;
 
 const PAYLOAD_BYTES: usize = 32 << 10;
-/// Messages on their way to a subscriber that reads: fewer bytes than any bound.
+/// Number of messages in flight to a reading subscriber. Their total size is below `max_pending`.
 const WINDOW: usize = 32;
 
-/// A client that never reads, and whose system takes little in its place.
+/// Connects a subscriber that never reads. Its receive buffer is small, so the kernel absorbs little data.
 async fn deaf_subscriber(server: &Server, fields: &str, subject: &str) -> Result<Wire<TcpStream>> {
     let socket = TcpSocket::new_v4()?;
     socket.set_recv_buffer_size(8 << 10)?;
@@ -28,7 +28,7 @@ async fn deaf_subscriber(server: &Server, fields: &str, subject: &str) -> Result
     Ok(wire)
 }
 
-/// Publishes `count` numbered messages on "feed" and reads each from `reader`, never far behind.
+/// Publishes `count` numbered messages on "feed" and reads them from `reader`, one window at a time.
 async fn stream(publisher: &mut Wire<TcpStream>, reader: &mut Wire<TcpStream>, count: usize) -> Result<()> {
     for first in (0..count).step_by(WINDOW) {
         let sent: Vec<Vec<u8>> = (first..first + WINDOW).map(numbered).collect();
@@ -58,7 +58,7 @@ async fn who_never_reads_is_cut_and_nobody_else() -> Result<()> {
     let server = start(&format!("max_pending: 4MB\n{ACCOUNTS}"))?;
     let address = server.nats_address()?;
     let mut deaf = Vec::new();
-    // More than there are workers: some live on the publisher's, some elsewhere.
+    // More subscribers than workers, so some share the publisher's worker and some do not.
     for _ in 0..4 {
         deaf.push(deaf_subscriber(&server, USER_A, "feed").await?);
     }
@@ -73,7 +73,7 @@ async fn who_never_reads_is_cut_and_nobody_else() -> Result<()> {
     let before = memory(&server)?.resident;
     stream(&mut publisher, &mut reader, 4096).await?;
     let grown = memory(&server)?.peak - before;
-    // 128 MiB went through; four clients may hold 4 MiB each, and reading has its own buffers.
+    // Of the 128 MiB published, four clients may buffer 4 MiB each; the rest of the allowance is for read buffers.
     ensure!(grown < 48 << 20, "grew by {grown} bytes");
 
     until(&server, "/varz", |varz| {
@@ -88,7 +88,7 @@ async fn who_never_reads_is_cut_and_nobody_else() -> Result<()> {
         );
     }
     for mut cut in deaf {
-        // What the system had taken already may still be read; then comes the end, perhaps in a message.
+        // Data in the kernel's buffers can still be read. EOF follows, possibly in the middle of a message.
         let rest = async { while let Ok(Some(_)) = cut.next().await {} };
         timeout(PATIENCE, rest).await.context("it was not closed")?;
     }
@@ -110,7 +110,7 @@ async fn a_socket_that_stays_full_is_cut_at_the_write_deadline() -> Result<()> {
     let mut reader = Wire::login(address, "").await?;
     reader.send("SUB feed 1\r\n").await?;
     reader.round_trip().await?;
-    // More than the system takes for it, less than the broker's bound of 64 MiB.
+    // More than the kernel buffers, but less than the broker's 64 MiB `max_pending`.
     stream(&mut publisher, &mut reader, 640).await?;
     let closed = until(&server, "/connz?state=closed", |connz| {
         connz["num_connections"] == 1
@@ -131,7 +131,7 @@ async fn who_never_reads_answers_to_its_own_requests_is_cut_too() -> Result<()> 
     let mut deaf = deaf_subscriber(&server, "", "echo").await?;
     let mut other = Wire::login(server.nats_address()?, "").await?;
     let echo = publication("echo", numbered(0));
-    // It publishes to itself, until the broker has enough of it.
+    // The client publishes to itself until the broker disconnects it.
     let flood = async { while deaf.send(&echo).await.is_ok() {} };
     timeout(PATIENCE, flood).await.context("it is still served")?;
     until(&server, "/varz", |varz| varz["slow_consumers"] == 1).await?;
@@ -139,7 +139,7 @@ async fn who_never_reads_answers_to_its_own_requests_is_cut_too() -> Result<()> 
     Ok(())
 }
 
-/// Repeats these commands without ever reading what they cause; the broker has to have enough of it.
+/// Repeats `commands` without reading the responses, and expects the broker to disconnect the client with bounded memory use.
 async fn never_reads_what_it_causes(config: &str, before: &str, commands: &str) -> Result<()> {
     let server = start(&format!("max_pending: 1MB\nwrite_deadline: \"500ms\"\n{config}"))?;
     let address = server.nats_address()?;

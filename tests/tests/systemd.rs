@@ -1,4 +1,4 @@
-//! What systemd hears from the broker (`Type=notify`).
+//! The broker's notifications to systemd (`Type=notify`).
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::server::{Launch, PATIENCE, Signal};
 
-/// The socket that systemd would listen on.
+/// Stand-in for systemd's notification socket.
 struct Manager(UnixDatagram);
 
 impl Manager {
@@ -17,7 +17,7 @@ impl Manager {
         Ok(Self(socket))
     }
 
-    /// The lines of the next message.
+    /// Receives the next notification and returns its lines.
     fn hear(&self) -> Result<Vec<String>> {
         let mut buffer = [0; 4096];
         let size = self.0.recv(&mut buffer).context("nothing was said")?;
@@ -43,7 +43,7 @@ fn systemd_hears_of_the_start_each_reload_and_the_end() -> Result<()> {
     server.signal(Signal::TERM)?;
     let end = manager.hear()?;
     assert_eq!(end[0], "STOPPING=1");
-    // Longer than systemd waits by itself (90 s): as long as the drain may take, and a moment to stop.
+    // The drain timeout plus 5 s to stop, which exceeds systemd's default stop timeout of 90 s.
     assert_eq!(end[1], "EXTEND_TIMEOUT_USEC=205000000");
     ensure!(server.await_exit()?.success(), "{}", server.log());
     Ok(())

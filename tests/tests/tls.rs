@@ -1,4 +1,4 @@
-//! TLS: who gets in, as whom, and that those who dawdle hold nobody up.
+//! TLS: client verification, mapping of certificates to users, and isolation from slow handshakes.
 
 mod common;
 
@@ -13,13 +13,13 @@ use tokio::net::TcpStream;
 /// The first bytes of a ClientHello.
 const HALF_A_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
-/// One sends, the other receives, both ways.
+/// Sends a message in each direction between two clients.
 async fn exchange<A, B>(one: &mut Wire<A>, other: &mut Wire<B>) -> Result<()>
 where
     A: AsyncRead + AsyncWrite,
     B: AsyncRead + AsyncWrite,
 {
-    // More than a TLS record holds.
+    // Larger than one TLS record.
     let payload: Vec<u8> = (0..200_000u32).map(|number| (number / 7) as u8).collect();
     one.send("SUB to.one 1\r\n").await?;
     other.send("SUB to.other 1\r\n").await?;
@@ -52,7 +52,7 @@ async fn tls_starts_after_info() -> Result<()> {
     one.hello("").await?;
     let mut other = authority.login(address, None, "").await?;
     exchange(&mut one, &mut other).await?;
-    // Clear text is no handshake.
+    // A client that sends plaintext instead of a handshake is not served.
     let mut clear = Wire::open(address).await?;
     clear.info().await?;
     clear.send("CONNECT {}\r\nPING\r\n").await?;
@@ -82,7 +82,7 @@ async fn slow_handshakes_do_not_keep_others_out() -> Result<()> {
     let mut one = authority.login(address, None, "").await?;
     let mut other = authority.login(address, None, "").await?;
     exchange(&mut one, &mut other).await?;
-    // Nobody was told to hurry: all of them are still there.
+    // The slow connections have not timed out, so all of them are still open.
     let held = open_files(&server)?;
     ensure!(
         held >= files + 100,
@@ -181,7 +181,7 @@ async fn handshake_first_says_nothing_in_clear_text() -> Result<()> {
     let mut wires = Vec::new();
     for _ in 0..2 {
         let stream = TcpStream::connect(address).await?;
-        // Were there an INFO before, this would take it for a ServerHello and fail.
+        // If the server sent INFO first, the handshake would parse it as a ServerHello and fail.
         let mut wire = Wire::new(authority.secure(stream, None).await?);
         let info = wire.connect("").await?;
         assert_eq!(info["tls_required"], true);
@@ -246,7 +246,7 @@ async fn broken_records_end_their_own_connection() -> Result<()> {
             .write_all(b"\x17\x03\x03\x00\x20no record that was ever encrypted")
             .await?;
         let mut raw = Wire::new(stream);
-        // An alert may come first: whatever it is, the end follows.
+        // A TLS alert may precede the close.
         while let Ok(Some(_)) = raw.next().await {}
     }
     until(&server, "/varz", |varz| varz["connections"] == 2).await?;

@@ -1,4 +1,4 @@
-//! NATS inside WebSocket, spoken by hand.
+//! NATS over WebSocket, using raw frames.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -13,10 +13,10 @@ const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nCon
 const BINARY: u8 = 0x82;
 /// FIN and the opcode of a close frame.
 const CLOSE: u8 = 0x88;
-/// RFC 6455, 5.2: what a client sends is masked; zeros leave it as it is.
+/// Clients must mask their frames (RFC 6455, 5.2). An all-zero mask leaves the payload unchanged.
 const MASKED: u8 = 0x80;
 const NO_MASK: [u8; 4] = [0; 4];
-/// Payloads up to here have their length in one byte; those of this harness fit two.
+/// The longest payload whose length fits in one byte. Longer ones in these tests fit in two.
 const SHORT_BYTES: u8 = 125;
 
 fn connect(server: &Server) -> Result<TcpStream> {
@@ -55,8 +55,8 @@ fn receive(stream: &mut TcpStream) -> Result<String> {
     Ok(String::from_utf8(payload)?)
 }
 
-/// The socket of a fresh connection is not known to take bytes yet: INFO has to go out when it does, not with what
-/// is written next (the PING that the server sends on its own).
+/// A new connection's socket is not yet known to be writable. INFO must be sent as soon as it is, rather than with the next
+/// write (the server's first PING).
 #[test]
 fn info_does_not_wait_for_the_first_ping() -> Result<()> {
     let config = "websocket { listen: \"127.0.0.1:-1\", no_tls: true }";

@@ -1,4 +1,4 @@
-//! Where the broker is, and as whom to log in.
+//! Broker URLs: host, port and credentials.
 
 use std::ffi::OsStr;
 use std::str::FromStr;
@@ -8,16 +8,17 @@ use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 use percent_encoding::percent_decode_str;
 
-/// A broker's address, from `nats://[user:password@|token@]host[:port]`, or the same with `mqtt://`, `amqp://` or `kafka://`.
+/// A broker's address, parsed from `nats://[user:password@|token@]host[:port]`, or the same with `mqtt://`, `amqp://` or
+/// `kafka://`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// Without the brackets of an IPv6 address.
+    /// An IPv6 address is stored without brackets.
     pub host: String,
     pub port: u16,
     pub login: Login,
 }
 
-/// What CONNECT says about who we are.
+/// Credentials from the URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Login {
     None,
@@ -48,33 +49,33 @@ impl TypedValueParser for UrlParser {
 impl FromStr for Address {
     type Err = anyhow::Error;
 
-    /// Reads the URL of a NATS server.
+    /// Parses a NATS URL.
     fn from_str(url: &str) -> Result<Self> {
         Self::parse(url, "nats", 4222)
     }
 }
 
 impl Address {
-    /// Reads the URL of an MQTT broker. What would be a token is a user without a password.
+    /// Parses an MQTT URL. A login without a colon is a user name without a password.
     ///
     /// # Errors
-    /// `url` is none.
+    /// The URL is invalid.
     pub fn parse_mqtt(url: &str) -> Result<Self> {
         Self::parse(url, "mqtt", 1883)
     }
 
-    /// Reads the URL of an AMQP broker, whose virtual host is `/`.
+    /// Parses an AMQP URL. The virtual host is always `/`.
     ///
     /// # Errors
-    /// `url` is none.
+    /// The URL is invalid.
     pub fn parse_amqp(url: &str) -> Result<Self> {
         Self::parse(url, "amqp", 5672)
     }
 
-    /// Reads the URL of a Kafka broker.
+    /// Parses a Kafka URL.
     ///
     /// # Errors
-    /// `url` is none.
+    /// The URL is invalid.
     pub fn parse_kafka(url: &str) -> Result<Self> {
         Self::parse(url, "kafka", 9092)
     }

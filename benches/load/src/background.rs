@@ -1,4 +1,4 @@
-//! Subscriptions that are only there: they match nothing that is published.
+//! Background subscriptions, which enlarge the broker's subscription table but match no published message.
 
 use std::io::Write as _;
 
@@ -8,7 +8,7 @@ use crate::connection::Connection;
 use crate::keeper::Keeper;
 use crate::target::Target;
 
-/// How many, and on how many connections.
+/// Number of background subscriptions and of the connections that hold them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Background {
     pub subscriptions: usize,
@@ -21,7 +21,7 @@ impl Background {
         connections: 1,
     };
 
-    /// Subscribes, and holds the connections until what is returned is dropped.
+    /// Creates the subscriptions. They last until the returned holder is dropped.
     ///
     /// # Errors
     /// The server refuses.
@@ -48,7 +48,7 @@ impl Background {
     }
 }
 
-/// Mostly plain subjects under many parents, and one in a hundred with each wildcard.
+/// Returns the `SUB` for subscription `index`. Each parent subject has 98 literal children, one `*` and one `>`.
 fn subscribe_line(index: usize) -> String {
     let parent = index / 100;
     let last = match index % 100 {

@@ -1,18 +1,18 @@
-//! Publishes, written out once and sent again and again.
+//! Prebuilt batches of publishes, encoded once and sent repeatedly.
 
-/// As many PUB commands as fit, all of one length.
+/// A buffer of equally long PUB commands.
 #[derive(Debug)]
 pub struct Batch {
     bytes: Vec<u8>,
     message_len: usize,
 }
 
-/// What a server reads at once at most; a larger batch gains nothing.
+/// Servers read at most this much at once, so larger batches gain nothing.
 pub const MAX_BATCH_BYTES: usize = 64 << 10;
 
 impl Batch {
-    /// Messages of `payload_bytes` to each of `subjects` in turn, which are of one length: at least one round, and
-    /// beyond that no more than fit into `max_bytes`.
+    /// Builds rounds of one message per subject: as many rounds as fit into `max_bytes`, and at least one. All `subjects` must
+    /// have the same length.
     #[must_use]
     pub fn new(subjects: &[String], payload_bytes: usize, max_bytes: usize) -> Self {
         let mut bytes = Vec::new();
@@ -32,19 +32,19 @@ impl Batch {
         self.message_len as u64
     }
 
-    /// What to write when `sent` bytes are out and `limit` bytes are to go out in all.
+    /// Returns the next bytes to write, given `sent` bytes so far and a total of `limit`.
     #[must_use]
     pub fn next(&self, sent: u64, limit: u64) -> &[u8] {
         let len = self.bytes.len() as u64;
         let start = sent % len;
         let end = len.min(start + limit.saturating_sub(sent));
-        // Both are at most the length of a buffer in memory.
+        // Both values are at most the buffer's length, so they fit a `usize`.
         #[allow(clippy::cast_possible_truncation)]
         &self.bytes[start as usize..end as usize]
     }
 }
 
-/// Length in bytes of a message as it arrives: `MSG subject id size`, payload and line ends.
+/// Size of a delivery on the wire: `MSG subject id size`, the payload and both line ends.
 #[must_use]
 pub fn delivery_len(subject: &str, id: usize, payload_bytes: usize) -> u64 {
     (format!("MSG {subject} {id} {payload_bytes}\r\n").len() + payload_bytes + 2) as u64

@@ -1,4 +1,4 @@
-//! A blocking connection: as little between the work and the socket as there can be.
+//! A minimal blocking NATS connection.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -12,16 +12,16 @@ use crate::frames::Frame;
 use crate::input::Input;
 use crate::target::Target;
 
-/// How long the server may take to answer.
+/// Socket read and write timeout.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Small, because there may be fifteen thousand of them.
+/// Initial receive buffer size; small, because there may be 15,000 connections.
 pub const INPUT_BYTES: usize = 2 << 10;
 
-/// Connects, for work that waits for neither side for ever.
+/// Opens a TCP connection with `TCP_NODELAY` and read and write timeouts.
 ///
 /// # Errors
-/// Nobody listens there.
+/// The connection fails.
 pub fn dial(address: &Address) -> Result<TcpStream> {
     let stream = TcpStream::connect((address.host.as_str(), address.port))
         .with_context(|| format!("cannot connect to {}:{}", address.host, address.port))?;
@@ -31,7 +31,7 @@ pub fn dial(address: &Address) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// A connection that has said CONNECT, or is about to.
+/// A NATS client connection and its receive buffer.
 #[derive(Debug)]
 pub struct Connection {
     pub stream: TcpStream,
@@ -39,10 +39,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects, without waiting for INFO.
+    /// Connects without waiting for INFO.
     ///
     /// # Errors
-    /// Nobody listens there.
+    /// The connection fails.
     pub fn dial(address: &Address) -> Result<Self> {
         Ok(Self {
             stream: dial(address)?,
@@ -62,10 +62,10 @@ impl Connection {
         self.stream.write_all(&out).context("connection lost")
     }
 
-    /// Connects and waits until the server has taken CONNECT and `commands`.
+    /// Connects and waits until the server has processed CONNECT and `commands`.
     ///
     /// # Errors
-    /// The server cannot be reached, or refuses.
+    /// The server is unreachable, or refuses.
     pub fn open(address: &Address, commands: &[u8]) -> Result<Self> {
         let mut connection = Self::dial(address)?;
         connection.greet(address, commands)?;
@@ -73,11 +73,11 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Opens `count` connections, dealt to the nodes in turn, each with `commands(index)`. A server works on many at a
-    /// time.
+    /// Opens `count` connections round-robin over the nodes, sending `commands(index)` on each. Handshakes run in batches, so
+    /// that the server can overlap them.
     ///
     /// # Errors
-    /// One could not be opened.
+    /// A connection cannot be opened.
     pub fn open_many(
         target: &Target,
         count: usize,
@@ -96,8 +96,8 @@ impl Connection {
             for (index, connection) in all.iter_mut().enumerate().skip(first) {
                 connection.greet(target.address(index), &commands(index))?;
             }
-            // A server may send a second INFO behind its first PONG. It is read with the second one: who counts
-            // bytes from here on gets nothing but messages.
+            // A server may send a second INFO after its first PONG. A second round trip consumes it, so that callers that count
+            // bytes receive only messages.
             for connection in &mut all[first..] {
                 connection.await_pong()?;
                 connection.ping()?;
@@ -110,7 +110,7 @@ impl Connection {
         Ok(all)
     }
 
-    /// Waits until the server has taken all that was written before.
+    /// Waits until the server has processed everything written so far.
     ///
     /// # Errors
     /// As [`Self::await_pong`].
@@ -119,10 +119,10 @@ impl Connection {
         self.await_pong()
     }
 
-    /// What the server calls itself.
+    /// Returns the `server_name` from the server's INFO.
     ///
     /// # Errors
-    /// Nobody listens there, or it has no name.
+    /// The server is unreachable, or reports no name.
     pub fn server_name(address: &Address) -> Result<String> {
         let mut name = None;
         Self::dial(address)?.await_frame("INFO", |frame| match frame {
@@ -140,10 +140,10 @@ impl Connection {
         self.stream.write_all(b"PING\r\n").context("connection lost")
     }
 
-    /// Waits for the answer to a PING that is written already. Messages are passed over.
+    /// Waits for the PONG to a PING that was already sent, skipping messages.
     ///
     /// # Errors
-    /// The server answered an error, nothing in time, or closed.
+    /// The server sends an error, times out or closes the connection.
     pub fn await_pong(&mut self) -> Result<()> {
         self.await_frame("PONG", |frame| matches!(frame, Frame::Pong))
     }

@@ -1,4 +1,4 @@
-//! Publishers and receivers at work at once.
+//! Runs senders and receivers concurrently, for the MQTT and AMQP benchmarks.
 
 use std::net::TcpStream;
 use std::thread;
@@ -15,7 +15,7 @@ use crate::progress::Progress;
 use crate::receive::Received;
 use crate::threads::{await_all, per_thread};
 
-/// What all of them share.
+/// State shared by the threads of a run.
 #[derive(Clone, Copy)]
 pub struct Flowing<'a> {
     pub target: &'a Target,
@@ -24,10 +24,11 @@ pub struct Flowing<'a> {
 }
 
 impl Flowing<'_> {
-    /// Has each sender send on a thread of its own until what it sent has arrived: what each has published, and what was received.
+    /// Runs each sender on its own thread, and the receivers on a few more, until everything is delivered. Returns the meter,
+    /// each sender's message count and each receiver thread's result.
     ///
     /// # Errors
-    /// One of them fails, and all end.
+    /// A thread fails, which stops the others.
     pub fn run<S: Send, R: Send>(
         &self,
         senders: &mut [S],
@@ -51,21 +52,21 @@ impl Flowing<'_> {
                 .collect();
             let published = await_all(sending, show);
             gauge.expect(gauge.published() * gauge.fan());
-            // A receiver that was cut explains why a publisher gave up, not the other way round.
+            // Report a receiver's error first: a disconnected receiver also makes the senders fail.
             let received = await_all(receiving, show)?;
             Ok((meter, published?, received))
         })
     }
 }
 
-/// How long what is outstanding at the end may take to arrive.
+/// Maximum wait for outstanding deliveries after publishing has ended.
 const LONGEST_END: Duration = Duration::from_secs(60);
 
-/// Has `take` read from each client that something has come for, until all has arrived or nothing more comes. It says how many messages
-/// came; each client may have `window` at once. What is received is a number of messages for each.
+/// Calls `read` for each readable client until everything has arrived or deliveries stall. `read` returns the number of messages
+/// received, and `window` is each client's in-flight limit. The result counts messages per client.
 ///
 /// # Errors
-/// Those of `take`, which mostly mean that the broker closed a connection; `who` they are is named.
+/// `read` fails, usually because the broker closed a connection. The error names the client by `role` and number.
 pub fn take_all<C>(
     clients: &mut [C],
     (who, window): (&str, u64),

@@ -1,8 +1,8 @@
-//! What a server sends, cut into frames: just enough of the protocol for a load generator.
+//! A minimal parser for the frames that a NATS server sends.
 
 use anyhow::{Context as _, Result, bail};
 
-/// One frame of a server. The slices point into the parsed buffer.
+/// A server frame. The slices borrow from the parsed buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     Message(Message<'a>),
@@ -19,7 +19,7 @@ pub enum Frame<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Message<'a> {
     pub subject: &'a [u8],
-    /// Empty: no reply subject.
+    /// Empty if there is no reply subject.
     pub reply: &'a [u8],
     /// Empty without headers.
     pub header: &'a [u8],
@@ -29,10 +29,10 @@ pub struct Message<'a> {
 /// The largest message that is accepted, in bytes.
 pub const MAX_BYTES: usize = 64 << 20;
 
-/// Parses the first frame of `buf`: the frame and the bytes it took, or `None` if it is not whole yet.
+/// Parses the first frame of `buf` and returns it with its size, or `None` if it is incomplete.
 ///
 /// # Errors
-/// `buf` does not begin with what a NATS server sends.
+/// `buf` does not start with a valid server frame.
 pub fn parse(buf: &[u8]) -> Result<Option<(Frame<'_>, usize)>> {
     let Some(end) = buf.iter().position(|&byte| byte == b'\n') else {
         return Ok(None);
@@ -68,7 +68,7 @@ fn parse_message<'a>(
     has_header: bool,
 ) -> Result<Option<(Frame<'a>, usize)>> {
     let bad = || format!("malformed message line: {:?}", String::from_utf8_lossy(args));
-    // From the end: one or two sizes, perhaps a reply subject, the sid and the subject.
+    // Fields from the end: one or two sizes, an optional reply subject, the sid and the subject.
     let mut fields = args
         .rsplit(|&byte| byte == b' ')
         .filter(|field| !field.is_empty());

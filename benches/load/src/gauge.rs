@@ -1,4 +1,4 @@
-//! What the threads of a run know of each other.
+//! Counters shared by the threads of a run, for flow control, completion and aborting.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -7,24 +7,23 @@ use anyhow::{Result, bail};
 
 use crate::poll::nap;
 
-/// After so long without a delivery, what is outstanding counts as lost.
+/// After this long without a delivery, outstanding messages count as lost.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Counts of a run. Each is written once a batch, so that sharing them costs nothing.
+/// Publish and delivery counts of a run. Each is updated once per batch, so contention is negligible.
 #[derive(Debug)]
 pub struct Gauge {
     published: AtomicU64,
     delivered: AtomicU64,
     expected: AtomicU64,
     aborted: AtomicBool,
-    /// Deliveries that each published message makes.
+    /// Deliveries per published message.
     fan: u64,
-    /// Deliveries that may be outstanding.
+    /// Maximum outstanding deliveries.
     window: u64,
 }
 
 impl Gauge {
-    /// `fan` deliveries a message, at most `window` of them outstanding.
     #[must_use]
     pub fn new(fan: u64, window: u64) -> Self {
         Self {
@@ -57,38 +56,38 @@ impl Gauge {
         self.delivered.load(Relaxed)
     }
 
-    /// Deliveries that each published message makes.
+    /// Deliveries per published message.
     #[must_use]
     pub fn fan(&self) -> u64 {
         self.fan
     }
 
-    /// All is published: so many deliveries are to come in all.
+    /// Sets the total number of deliveries to wait for.
     pub fn expect(&self, deliveries: u64) {
         self.expected.store(deliveries, Relaxed);
     }
 
-    /// Publishing is over and the number of deliveries known.
+    /// Whether [`Self::expect`] has been called.
     #[must_use]
     pub fn is_expected_known(&self) -> bool {
         self.expected.load(Relaxed) != u64::MAX
     }
 
-    /// All has arrived.
+    /// Whether all expected deliveries have arrived.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.delivered() >= self.expected.load(Relaxed)
     }
 
-    /// Something failed: every thread stops.
+    /// Tells all threads of the run to stop.
     pub fn abort(&self) {
         self.aborted.store(true, Relaxed);
     }
 
-    /// What fails stops all.
+    /// Aborts the run if `result` is an error.
     ///
     /// # Errors
-    /// That of `result`.
+    /// Returns `result` unchanged.
     pub fn guard<T>(&self, result: Result<T>) -> Result<T> {
         if result.is_err() {
             self.abort();
@@ -101,11 +100,11 @@ impl Gauge {
         self.aborted.load(Relaxed)
     }
 
-    /// Waits until fewer deliveries are outstanding than the window holds. A publisher that does this never
-    /// makes a slow consumer of a subscriber that reads.
+    /// Waits until the outstanding deliveries fit the window. This keeps publishers from turning a working subscriber into a
+    /// slow consumer.
     ///
     /// # Errors
-    /// What is outstanding does not come.
+    /// Deliveries stall.
     pub fn await_room(&self) -> Result<()> {
         const STEP: Duration = Duration::from_micros(100);
         if !self.is_full() {
@@ -126,7 +125,7 @@ impl Gauge {
         Ok(())
     }
 
-    /// As many deliveries are outstanding as may be.
+    /// Whether the outstanding deliveries exceed the window.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.published().saturating_mul(self.fan) > self.delivered().saturating_add(self.window)

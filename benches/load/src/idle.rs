@@ -1,4 +1,4 @@
-//! Connections that only stand there, with one subscription each.
+//! Idle connections benchmark. NATS and MQTT connections have one subscription each.
 
 use std::time::{Duration, Instant};
 
@@ -18,19 +18,19 @@ use crate::report::{self, Report, Unit};
 use crate::units::thousands;
 use crate::usage::resident_bytes;
 
-/// How many, and for how long.
+/// Measures the broker resources that idle connections use.
 #[derive(Clone, Debug)]
 pub struct Idle {
     pub protocol: Protocol,
     pub connections: usize,
-    /// From when all are open. The broker's memory is read at the end.
+    /// Time to wait once all connections are open. The broker's memory is sampled at the end.
     pub duration: Duration,
-    /// What the subjects, or topics, begin with.
+    /// Subject or topic prefix.
     pub subject: String,
 }
 
 impl Idle {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
     /// A connection cannot be opened.
@@ -101,17 +101,17 @@ impl Idle {
         }
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         format!("{} idle connections", thousands(self.connections as u64))
     }
 }
 
-/// Of all nodes, if their processes are known.
+/// Total resident memory of all nodes; `None` if their process IDs are unknown.
 ///
 /// # Errors
-/// One is gone.
+/// A process has exited.
 pub fn memory(target: &Target) -> Result<Option<u64>> {
     let nodes: Result<Vec<u64>> = target.server_pids.iter().copied().map(resident_bytes).collect();
     Ok(Some(nodes?)
@@ -119,7 +119,7 @@ pub fn memory(target: &Target) -> Result<Option<u64>> {
         .map(|nodes| nodes.iter().sum()))
 }
 
-/// What memory grew by for each of `count`.
+/// Memory growth in bytes per item.
 #[must_use]
 #[allow(clippy::cast_precision_loss, reason = "printed with three digits")]
 pub fn each(before: u64, after: u64, count: u64) -> f64 {

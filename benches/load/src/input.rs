@@ -1,4 +1,4 @@
-//! The bytes that a connection has received and not yet used.
+//! A connection's receive buffer.
 
 use std::io::{self, Read};
 
@@ -6,19 +6,18 @@ use anyhow::{Result, bail};
 
 use crate::frames::{self, Frame};
 
-/// Room for those who receive a lot.
+/// Buffer size for connections that receive at a high rate.
 pub const LISTEN_BYTES: usize = 256 << 10;
 
 /// A receive buffer that grows up to the largest frame.
 #[derive(Debug)]
 pub struct Input {
     bytes: Vec<u8>,
-    /// How much of `bytes` is filled.
+    /// Number of valid bytes in `bytes`.
     filled: usize,
 }
 
 impl Input {
-    /// A buffer that starts with `capacity` bytes.
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
         Self {
@@ -27,15 +26,15 @@ impl Input {
         }
     }
 
-    /// Makes room for at least `capacity` bytes, so that fewer reads are needed.
+    /// Grows the buffer to at least `capacity` bytes, so that fewer reads are needed.
     pub fn grow(&mut self, capacity: usize) {
         self.bytes.resize(capacity.max(self.bytes.len()), 0);
     }
 
-    /// Reads once.
+    /// Reads once, growing the buffer if it is full.
     ///
     /// # Errors
-    /// What `from` answers; the end of the stream is an error too.
+    /// The read fails or the stream has ended.
     pub fn fill(&mut self, mut from: impl Read) -> io::Result<()> {
         if self.filled == self.bytes.len() {
             let wanted = (self.bytes.len() * 2).clamp(1 << 10, 2 * frames::MAX_BYTES);
@@ -50,22 +49,22 @@ impl Input {
         }
     }
 
-    /// What has come and was not used yet.
+    /// The bytes received and not yet consumed.
     #[must_use]
     pub fn unused(&self) -> &[u8] {
         &self.bytes[..self.filled]
     }
 
-    /// The first `count` bytes are used.
+    /// Removes the first `count` bytes.
     pub fn consume(&mut self, count: usize) {
         self.bytes.copy_within(count..self.filled, 0);
         self.filled -= count;
     }
 
-    /// Reads once, and throws away what came: who measures a broker that asks nothing has nothing to answer.
+    /// Reads once and discards the data, for connections on which the broker expects no replies.
     ///
     /// # Errors
-    /// The other side has closed the connection.
+    /// The peer has closed the connection.
     pub fn discard(&mut self, from: impl Read) -> Result<()> {
         match self.fill(from) {
             Err(error)
@@ -83,10 +82,10 @@ impl Input {
         }
     }
 
-    /// Hands out all whole frames. An error of the server ends it.
+    /// Calls `each` for every complete NATS frame, and consumes them.
     ///
     /// # Errors
-    /// The server sent an `-ERR` or something that is no frame, or `each` failed.
+    /// The server sent an `-ERR` or invalid data, or `each` failed.
     pub fn drain(&mut self, mut each: impl FnMut(Frame<'_>) -> Result<()>) -> Result<()> {
         let mut at = 0;
         while let Some((frame, len)) = frames::parse(&self.unused()[at..])? {

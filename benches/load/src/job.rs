@@ -1,4 +1,4 @@
-//! Any kind of work.
+//! Dispatch over all benchmark types.
 
 use anyhow::Result;
 
@@ -15,7 +15,7 @@ use crate::report::Report;
 use crate::request::Requests;
 use crate::stored::Stored;
 
-/// One run of one kind of work.
+/// A configured benchmark.
 #[derive(Clone, Debug)]
 pub enum Job {
     Flow(Flow),
@@ -35,10 +35,10 @@ pub enum Job {
 }
 
 impl Job {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The server cannot be reached, refuses, or closes a connection.
+    /// The server is unreachable, refuses, or closes a connection.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         match self {
             Self::Flow(flow) => flow.run(target, progress),
@@ -58,7 +58,7 @@ impl Job {
         }
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         match self {

@@ -1,4 +1,4 @@
-//! Holds connections open: answers the server's PINGs and notices who is cut.
+//! Keeps connections open: answers the server's PINGs and counts disconnects.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
@@ -20,11 +20,11 @@ pub struct Keeper {
     thread: Option<JoinHandle<()>>,
 }
 
-/// A connection that can be held.
+/// A connection that a [`ConnectionHolder`] can keep open.
 pub trait Held: Send + 'static {
     fn stream(&self) -> &TcpStream;
 
-    /// Reads once what the server has to say, and answers if it asks.
+    /// Reads once and replies to any keep-alive request.
     ///
     /// # Errors
     /// The server closed the connection.
@@ -39,7 +39,7 @@ struct Shared {
 
 impl Keeper {
     /// # Errors
-    /// The kernel refuses.
+    /// A socket cannot be made non-blocking, or the thread cannot be spawned.
     pub fn hold(connections: Vec<impl Held>) -> Result<Self> {
         for connection in &connections {
             connection.stream().set_nonblocking(true)?;
@@ -53,7 +53,7 @@ impl Keeper {
         })
     }
 
-    /// Connections that the server closed.
+    /// Number of connections that the server has closed.
     #[must_use]
     pub fn cut(&self) -> usize {
         self.shared.cut.load(Relaxed)
@@ -72,7 +72,7 @@ impl Drop for Keeper {
 
 fn keep(mut connections: Vec<impl Held>, shared: &Shared) {
     if watch(&mut connections, shared).is_err() {
-        // Nobody answers their PINGs from now on.
+        // PINGs go unanswered from now on, so count all connections as closed.
         shared.cut.store(connections.len(), Relaxed);
     }
 }

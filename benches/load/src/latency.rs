@@ -1,5 +1,5 @@
-//! Latency at a fixed rate. The load is an open loop: each message has a time at which it is due, whatever became
-//! of the ones before, and its latency counts from then. So a stall is seen by all messages that it delays.
+//! Latency at a fixed rate, as an open loop: each message has a scheduled send time, independent of earlier messages, and its
+//! latency counts from that time. A stall therefore shows in every message that it delays (no coordinated omission).
 
 use std::io::Write as _;
 use std::num::NonZeroU64;
@@ -25,27 +25,27 @@ use crate::report::{Latency, Report, histogram};
 use crate::routes;
 use crate::units::{thousands, whole_nanoseconds};
 
-/// A steady stream of messages.
+/// Measures publish-to-delivery latency at a fixed rate.
 #[derive(Clone, Debug)]
 pub struct Steady {
     pub publishers: usize,
-    /// Each gets every message.
+    /// Each subscriber gets every message.
     pub subscribers: usize,
     pub subject: String,
-    /// At least eight: when the message was due travels in it.
+    /// At least 8, because the payload carries the scheduled send time.
     pub payload_bytes: usize,
-    /// Messages a second of all publishers.
+    /// Messages per second, over all publishers.
     pub rate: u64,
-    /// For each publisher.
+    /// Stop condition of each publisher.
     pub stop: Stop,
     pub background: Background,
 }
 
-/// Bytes of the payload that hold the time.
+/// Size of the timestamp at the start of the payload.
 const STAMP_BYTES: usize = 8;
 
 impl Steady {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
     /// The server refuses or closes a connection.
@@ -111,7 +111,7 @@ impl Steady {
         Ok(report)
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         let Self {
@@ -135,7 +135,7 @@ impl Steady {
         }
     }
 
-    /// The publishers take turns.
+    /// Returns the schedule of publisher `index`. Publishers are staggered evenly over the interval.
     fn schedule(&self, epoch: Instant, index: usize) -> Schedule {
         let offset =
             self.interval() * u32::try_from(index).unwrap_or(0) / u32::try_from(self.publishers).unwrap_or(1);
@@ -154,7 +154,7 @@ impl Steady {
     }
 }
 
-/// When a publisher sends what.
+/// One publisher's message and send times.
 #[derive(Debug)]
 struct Schedule {
     epoch: Instant,
@@ -166,7 +166,7 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// When a message is due, after the epoch.
+    /// Scheduled send time of message `number`, relative to `epoch`.
     fn due(&self, number: u64) -> Duration {
         self.offset + Duration::from_nanos(whole_nanoseconds(self.interval).saturating_mul(number))
     }
@@ -178,9 +178,9 @@ impl Schedule {
     }
 }
 
-/// Sends what is due; answers how late.
+/// Publishes on schedule, and returns a histogram of how late each message was sent.
 fn speak(connection: &mut Connection, schedule: &Schedule, gauge: &Gauge) -> Result<Histogram<u64>> {
-    // The kernel may otherwise wake us 50 us late. Without it the measure is only less sharp.
+    // The default timer slack delays wake-ups by up to 50 us. If this call fails, results are only less precise.
     let _ = set_current_timer_slack(NonZeroU64::new(1));
     let mut delays = histogram()?;
     let mut out = Vec::with_capacity(MAX_BATCH_BYTES);

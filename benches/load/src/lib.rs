@@ -1,12 +1,11 @@
-//! Load generator: the work behind `mainstem bench`. It runs against any NATS server, and any broker of MQTT,
-//! AMQP 0-9-1 or Kafka.
+//! The load generator behind `mainstem bench`. It runs against any NATS, MQTT, AMQP 0-9-1 or Kafka broker.
 //!
-//! Owns a minimal client over plain sockets, the kinds of work ([`flow`], [`request`], [`latency`], [`idle`],
-//! [`listen`], [`stored`], [`mqtt`], [`amqp`], [`kafka`]), what they report, and the comparison of two brokers ([`compare`]). It must cost less than the
-//! broker, or it measures itself: publishers write prebuilt batches, subscribers of messages of one known length
-//! count bytes that never leave the kernel. What it costs stands in every report.
+//! Owns minimal clients over plain sockets, the benchmarks ([`flow`], [`request`], [`latency`], [`idle`], [`listen`],
+//! [`stored`], [`mqtt`], [`amqp`], [`kafka`]), their reports, and the comparison of brokers ([`compare`]). It must use less CPU
+//! than the broker, or it would measure itself. So publishers write prebuilt batches, and subscribers of fixed-size messages
+//! count bytes without copying them out of the kernel. Every report includes the generator's own CPU use.
 //!
-//! Linux only, for epoll, `MSG_TRUNC` and `/proc`. It uses no part of the broker but the codecs of AMQP and Kafka.
+//! Linux only, because of epoll, `MSG_TRUNC` and `/proc`. It shares only the AMQP and Kafka codecs with the broker.
 
 pub mod address;
 pub mod amqp;

@@ -1,4 +1,4 @@
-//! Subscribers to what others publish: of any size, so it is parsed.
+//! Subscriber-only benchmark for external publishers. Message sizes are unknown, so frames are parsed.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -16,19 +16,19 @@ use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::report::Report;
 
-/// Who listens to what.
+/// Measures the delivery rate of messages from external publishers.
 #[derive(Clone, Debug)]
 pub struct Listen {
     pub subscribers: usize,
     pub subject: String,
     pub queue_group: Option<String>,
-    /// Of all subscribers together, from the first message on.
+    /// Counted over all subscribers, starting at the first message.
     pub stop: Stop,
     pub background: Background,
 }
 
 impl Listen {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
     /// The server refuses or closes a connection.
@@ -77,7 +77,7 @@ impl Listen {
         Ok(report)
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         format!("listening to {}", self.subject)

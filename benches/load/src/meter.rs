@@ -1,4 +1,4 @@
-//! What broker and generator use during a run.
+//! Measures the resources that broker and generator use during a run.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::report::{BrokerUse, GeneratorUse, Report};
 use crate::usage;
 
-/// Measures from its start on.
+/// Baseline readings from the start of a measurement.
 #[derive(Debug)]
 pub struct Meter {
     pub started: Instant,
@@ -15,7 +15,7 @@ pub struct Meter {
     broker: Vec<Process>,
 }
 
-/// What a process of the broker had used at some moment.
+/// A snapshot of one broker process's cumulative resource use.
 #[derive(Debug)]
 struct Process {
     pid: u32,
@@ -28,13 +28,13 @@ impl Process {
         Ok(Self {
             pid,
             cpu: usage::cpu_time(pid)?,
-            // Another user's process does not tell.
+            // Not readable for another user's process.
             written_bytes: usage::written_bytes(pid).ok(),
         })
     }
 }
 
-/// What all processes used together.
+/// Resource use summed over all broker processes.
 #[derive(Debug, Default)]
 struct Sum {
     cpu: Duration,
@@ -44,7 +44,7 @@ struct Sum {
 
 impl Meter {
     /// # Errors
-    /// One of these processes is not there.
+    /// One of the processes does not exist.
     pub fn start(broker_pids: &[u32]) -> Result<Self> {
         let broker: Result<Vec<_>> = broker_pids.iter().copied().map(Process::now).collect();
         let broker = broker?;
@@ -55,10 +55,10 @@ impl Meter {
         })
     }
 
-    /// Fills in what `count` units took that were all there at `ended`.
+    /// Fills in rates and resource use for `count` units, the last of which completed at `ended`.
     ///
     /// # Errors
-    /// A process of the broker is gone.
+    /// A broker process has exited.
     #[allow(clippy::cast_precision_loss, reason = "rates are printed with three digits")]
     pub fn stop(&self, ended: Instant, count: u64, report: &mut Report) -> Result<()> {
         let seconds = (ended - self.started).as_secs_f64().max(1e-9);
@@ -136,7 +136,7 @@ mod tests {
             assert_eq!(broker.nodes, pids.len() as u64);
             broker.resident_bytes
         };
-        // This process breathes between two looks, but not by half.
+        // Resident memory varies between two samples, but not by half.
         let (one, three) = (resident(&[own]), resident(&[own, own, own]));
         assert!(three > one * 2, "{three} is not three times {one}");
         assert!(Meter::start(&[own, u32::MAX]).is_err());

@@ -1,4 +1,4 @@
-//! Waiting: for sockets and for time.
+//! Wrappers for epoll and sleeping.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -10,34 +10,34 @@ use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::thread::nanosleep;
 
-/// Level-triggered epoll over sockets that the caller keeps.
+/// Level-triggered epoll over sockets that the caller owns.
 pub struct Poll {
     epoll: OwnedFd,
     events: Vec<Event>,
 }
 
-/// Which socket, and what it is ready for.
+/// A readiness event for the socket registered as `index`.
 #[derive(Clone, Copy, Debug)]
 pub struct Ready {
     pub index: usize,
-    /// Bytes have come, or the end of the stream or an error.
+    /// Data, the end of the stream or an error is pending.
     pub readable: bool,
     pub writable: bool,
 }
 
-/// What to wait for.
+/// The readiness events to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interest {
     Read,
     ReadAndWrite,
 }
 
-/// Most sockets handed out by one wait.
+/// Maximum events returned by one wait.
 const EVENTS: usize = 1024;
 
 impl Poll {
     /// # Errors
-    /// The kernel has no descriptor left.
+    /// The epoll descriptor cannot be created.
     pub fn new() -> Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC).context("epoll_create1")?;
         Ok(Self {
@@ -47,7 +47,7 @@ impl Poll {
     }
 
     /// # Errors
-    /// The kernel refuses to watch it.
+    /// `epoll_ctl` fails.
     pub fn add(&self, socket: impl AsFd, index: usize, interest: Interest) -> Result<()> {
         epoll::add(
             &self.epoll,
@@ -64,10 +64,10 @@ impl Poll {
         epoll::delete(&self.epoll, socket).context("epoll_ctl")
     }
 
-    /// Waits until a socket is ready, at most `timeout`.
+    /// Waits up to `timeout` for sockets to become ready.
     ///
     /// # Errors
-    /// What epoll_wait answers.
+    /// `epoll_wait` fails.
     pub fn wait(&mut self, timeout: Duration) -> Result<impl Iterator<Item = Ready> + '_> {
         self.events.clear();
         match epoll::wait(
@@ -95,13 +95,13 @@ impl Interest {
     }
 }
 
-/// Does nothing for `time`. The threads of the generator are its own: there is no one to hold up.
+/// Blocks the thread for `time`. That is safe here: the generator has dedicated threads and no async runtime.
 pub fn nap(time: Duration) {
-    // Woken early by a signal: every caller looks again at what it waits for.
+    // A signal may end the sleep early; all callers recheck their condition.
     let _ = nanosleep(&timespec(time));
 }
 
-/// Does nothing until `at`.
+/// Blocks the thread until `at`.
 pub fn nap_until(at: Instant) {
     while let Some(rest) = at
         .checked_duration_since(Instant::now())

@@ -1,28 +1,26 @@
-//! A bar on standard error while a run goes on, if someone sits there.
+//! A progress bar on standard error, shown only on a terminal.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Shows how far a run is.
 #[derive(Debug)]
 pub struct Progress(ProgressBar);
 
 impl Progress {
-    /// A bar that appears on a terminal only.
+    /// Creates a bar that is drawn only on a terminal.
     #[must_use]
     pub fn on_terminal() -> Self {
-        // indicatif draws nothing if standard error is no terminal.
+        // indicatif draws nothing if standard error is not a terminal.
         Self(ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr()))
     }
 
-    /// No bar.
     #[must_use]
     pub fn hidden() -> Self {
         Self(ProgressBar::hidden())
     }
 
-    /// Begins a phase named `what`, of `total` steps if that is known.
+    /// Starts a phase labeled `what`, with `total` steps if that is known.
     pub fn begin(&self, what: &str, total: Option<u64>) {
         let template = match total {
             Some(_) => "{msg} [{bar:30}] {human_pos}/{human_len} {per_sec}",
@@ -39,7 +37,7 @@ impl Progress {
         }
     }
 
-    /// `done` steps are done.
+    /// Sets the number of completed steps.
     pub fn at(&self, done: u64) {
         self.0.set_position(done);
     }
@@ -49,11 +47,11 @@ impl Progress {
         self.0.println(line);
     }
 
-    /// The bar goes.
+    /// Clears the bar.
     pub fn end(&self) {
         self.0.finish_and_clear();
     }
 }
 
-/// Time between two looks at how far a run is.
+/// Interval between progress updates.
 pub const TICK: Duration = Duration::from_millis(50);

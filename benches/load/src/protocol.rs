@@ -1,4 +1,4 @@
-//! The protocols that brokers are measured in.
+//! The client protocols that can be benchmarked.
 
 use anyhow::Result;
 
@@ -8,7 +8,6 @@ use crate::connection::Connection;
 use crate::kafka;
 use crate::mqtt::{Client, client_id};
 
-/// What a broker is spoken to in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Nats,
@@ -18,10 +17,10 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Connects once.
+    /// Opens and closes one connection, to check that the broker is up.
     ///
     /// # Errors
-    /// The broker cannot be reached, or refuses.
+    /// The broker is unreachable, or refuses.
     pub fn greet(self, address: &Address) -> Result<()> {
         match self {
             Self::Nats => Connection::open(address, b"").map(drop),

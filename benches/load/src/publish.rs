@@ -1,4 +1,4 @@
-//! Publishers that write prebuilt batches as fast as the server takes them.
+//! NATS publishers that write prebuilt batches as fast as the server accepts them.
 
 use std::io::{ErrorKind, Write as _};
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use crate::connection::Connection;
 use crate::gauge::Gauge;
 use crate::poll::{Interest, Poll, Ready};
 
-/// When a publisher has done its work.
+/// The condition that ends a publisher's run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
     AfterMessages(u64),
     After(Duration),
 }
 
-/// A connection and how far it is.
+/// A publishing connection and its progress.
 #[derive(Debug)]
 pub struct Publisher {
     connection: Connection,
@@ -42,7 +42,7 @@ impl Publisher {
         }
     }
 
-    /// Whole messages sent.
+    /// Number of messages written completely.
     #[must_use]
     pub fn published(&self) -> u64 {
         self.sent_bytes / self.batch.message_len()
@@ -52,25 +52,25 @@ impl Publisher {
         self.sent_bytes >= self.limit_bytes
     }
 
-    /// Finishes the message that is half out, and no more.
+    /// Lowers the limit to the end of the partly written message.
     fn stop_soon(&mut self) {
         let messages = self.sent_bytes.div_ceil(self.batch.message_len());
         self.limit_bytes = self.limit_bytes.min(messages * self.batch.message_len());
     }
 
-    /// Writes once; answers how many messages went out whole.
+    /// Writes once and returns the number of messages completed.
     fn write(&mut self) -> Result<u64> {
         let before = self.published();
         match (&self.connection.stream).write(self.batch.next(self.sent_bytes, self.limit_bytes)) {
             Ok(count) => self.sent_bytes += count as u64,
             Err(error) if is_transient(error.kind()) => {}
-            // What the server said before it closed tells more than the broken pipe.
+            // Prefer an `-ERR` that the server sent before closing to the broken pipe error.
             Err(error) => return self.read().and(Err(error.into())).context("publishing"),
         }
         Ok(self.published() - before)
     }
 
-    /// Reads what the server has to say to a publisher: an error, if anything.
+    /// Reads the server's output, failing on an `-ERR`.
     fn read(&mut self) -> Result<()> {
         let Connection { stream, input } = &mut self.connection;
         match input.fill(&*stream) {
@@ -80,17 +80,17 @@ impl Publisher {
         }
     }
 
-    /// Waits until the server has taken everything.
+    /// Waits until the server has processed all publishes.
     fn finish(&mut self) -> Result<()> {
         self.connection.stream.set_nonblocking(false)?;
         self.connection.round_trip()
     }
 }
 
-/// Runs `publishers` on this thread until they are done and the server has taken all.
+/// Runs `publishers` on this thread until they are done and the server has processed all their messages.
 ///
 /// # Errors
-/// The server refuses or closes, or what is published is not delivered.
+/// The server refuses or closes a connection, or deliveries stall.
 pub fn run(publishers: &mut [Publisher], stop: Stop, gauge: &Gauge) -> Result<()> {
     const STEP: Duration = Duration::from_millis(50);
     let mut poll = Poll::new()?;

@@ -1,5 +1,5 @@
-//! Subscribers that count bytes. All messages of a run have one length, so nothing has to be parsed, nor even
-//! copied out of the kernel: with `MSG_TRUNC` TCP throws received bytes away (tcp(7)).
+//! Subscribers that only count bytes. All messages of a run have the same size, so nothing is parsed or even copied out of the
+//! kernel: with `MSG_TRUNC`, TCP discards received bytes (tcp(7)).
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -12,24 +12,24 @@ use rustix::net::{RecvFlags, recv};
 use crate::gauge::{Gauge, PATIENCE};
 use crate::poll::{Interest, Poll, nap};
 
-/// Bytes taken by one call. The buffer is never written, so its pages are never made.
+/// Maximum bytes discarded per call. The buffer is never written, so its pages are never allocated.
 const SINK_BYTES: usize = 4 << 20;
 
-/// Pause between two looks at the sockets, so that a look finds a lot and a server's write wakes nobody.
+/// Adaptive delay between polls, so that each poll finds much data and the server's writes wake no thread.
 #[derive(Debug)]
 struct Rest {
     time: Duration,
     longest: Duration,
 }
 
-/// The longest pause unless there is a reason for another.
+/// Default upper bound of the poll delay.
 pub const LONGEST_REST: Duration = Duration::from_millis(5);
 
 impl Rest {
     const SHORTEST: Duration = Duration::from_micros(200);
-    /// Bytes of a socket at one look below which looking less often pays.
+    /// Below this many bytes per socket and poll, the delay doubles.
     const LITTLE: u64 = 16 << 10;
-    /// Bytes of a socket above which its buffer may fill up.
+    /// Above this many bytes per socket and poll, the socket buffer may fill up, so the delay halves.
     const MUCH: u64 = 48 << 10;
 
     fn up_to(longest: Duration) -> Self {
@@ -49,20 +49,20 @@ impl Rest {
     }
 }
 
-/// Time between two signs of life.
+/// Interval between keep-alive writes.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
-/// What the subscribers of one thread got.
+/// The counts of one thread's subscribers.
 #[derive(Debug)]
 pub struct Received {
-    /// Bytes of each subscriber, or messages if those were counted.
+    /// Bytes or messages per subscriber, depending on what the receiver counts.
     pub each: Vec<u64>,
-    /// When the last bytes came.
+    /// Time of the last received data.
     pub last_at: Instant,
 }
 
-/// Counts what `streams` receive until all has arrived, or nothing more comes. `sign_of_life` is written now and then, and
-/// nobody looks for `longest_rest` if little comes.
+/// Counts the bytes that `streams` receive until everything has arrived or deliveries stall. Writes `keep_alive_bytes`
+/// periodically, and waits up to `max_delay` between polls when traffic is light.
 ///
 /// # Errors
 /// The server closed a connection.
@@ -114,7 +114,7 @@ pub fn count(
     Ok(received)
 }
 
-/// Throws away what has come; answers how much it was.
+/// Discards the pending data and returns its size.
 fn discard(stream: &TcpStream, sink: &mut [u8]) -> Result<u64> {
     match recv(stream, sink, RecvFlags::TRUNC | RecvFlags::DONTWAIT) {
         Ok((_, 0)) => bail!("the server closed the connection; its log may say why"),
@@ -133,18 +133,18 @@ fn keep_alive(streams: &[&TcpStream], sign_of_life: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// What a subscriber's bytes mean.
+/// Delivered, lost and surplus messages of one or more subscribers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     pub delivered: u64,
     pub lost: u64,
-    /// More than were published to it.
+    /// Deliveries beyond the expected number.
     pub surplus: u64,
 }
 
 impl Tally {
-    /// Compares `bytes` with `expected` messages. A PING of the server among them is recognised by its length, as
-    /// long as all of them together are shorter than one message.
+    /// Compares `bytes` with `expected` messages. Server PINGs among the bytes are rounded away, as long as they total less than
+    /// one message.
     #[must_use]
     pub fn of(bytes: u64, message_len: u64, expected: u64) -> Self {
         let delivered = bytes / message_len;
@@ -155,7 +155,6 @@ impl Tally {
         }
     }
 
-    /// Sums up.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! Requests and replies: each requester has one request under way.
+//! Request/reply benchmark: each requester has one request in flight.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -21,22 +21,22 @@ use crate::report::{Latency, Report, Unit, histogram};
 use crate::routes;
 use crate::units::whole_nanoseconds;
 
-/// Who asks, who answers, and how much.
+/// Measures request/reply throughput and latency.
 #[derive(Clone, Debug)]
 pub struct Requests {
     pub requesters: usize,
-    /// Members of one queue group.
+    /// Responders are members of one queue group.
     pub responders: usize,
     pub subject: String,
-    /// Of the request and of the reply.
+    /// Payload size of both request and reply.
     pub payload_bytes: usize,
-    /// For each requester.
+    /// Stop condition of each requester.
     pub stop: Stop,
     pub background: Background,
 }
 
 impl Requests {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
     /// The server refuses or closes a connection, or a reply is missing.
@@ -103,7 +103,7 @@ impl Requests {
             let samples: Result<Vec<Samples>> = asking.into_iter().map(join).collect();
             gauge.abort();
             for stream in &streams {
-                // Ends the responder's read. It fails if the server has closed already: then that has ended.
+                // Unblocks the responder's read. This fails only if the server has closed the connection, which unblocks it too.
                 let _ = stream.shutdown(Shutdown::Both);
             }
             let answered: Result<Vec<()>> = answering.into_iter().map(join).collect();
@@ -111,7 +111,7 @@ impl Requests {
         })
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         let Self {
@@ -154,11 +154,11 @@ fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     thread.join().map_err(|_| anyhow!("a thread panicked"))?
 }
 
-/// A request as bytes. Each has its own reply subject, as with real clients.
+/// An encoded request, patched to give each send its own reply subject, as real clients do.
 #[derive(Debug)]
 struct Request {
     bytes: Vec<u8>,
-    /// Where the digits of its number stand.
+    /// Offset of the request number in the reply subject.
     number_at: usize,
     number: u64,
 }
@@ -183,7 +183,7 @@ impl Request {
         self.number += 1;
         let mut rest = self.number;
         for digit in self.bytes[self.number_at..][..NUMBER_DIGITS].iter_mut().rev() {
-            // A remainder of ten is one digit.
+            // The remainder is a single digit, so it fits a `u8`.
             #[allow(clippy::cast_possible_truncation)]
             let value = (rest % 10) as u8;
             *digit = b'0' + value;
@@ -257,7 +257,7 @@ impl Requester {
     }
 }
 
-/// Answers every request until the run is over.
+/// Replies to every request until the run ends.
 fn answer(connection: &mut Connection, payload_bytes: usize, gauge: &Gauge) -> Result<()> {
     let Connection { stream, input } = connection;
     let mut tail = format!(" {payload_bytes}\r\n").into_bytes();

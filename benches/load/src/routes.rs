@@ -1,5 +1,5 @@
-//! Between the nodes of a cluster news travels by itself: a node has answered PING long before the others know of its
-//! subscribers.
+//! Waits for subscriptions to propagate through a cluster. Propagation is asynchronous: a node answers a PING long before its
+//! peers know its subscriptions.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -12,16 +12,16 @@ use crate::frames::Frame;
 use crate::poll::{Interest, Poll};
 use crate::target::Target;
 
-/// How long it may take.
+/// Maximum wait for all routes.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Time between two tries.
+/// Interval between probes.
 const STEP: Duration = Duration::from_millis(20);
 
-/// Waits until messages get from each node to each. A node tells the others of its subscriptions in the order in which
-/// they were made: then all know of those before this call, too.
+/// Waits until messages are routed between every pair of nodes. A node propagates its subscriptions in order, so all earlier
+/// subscriptions are then known everywhere too.
 ///
 /// # Errors
-/// A node cannot be reached, or not from all others in time.
+/// A node is unreachable, or the routes are not ready in time.
 pub fn await_all(target: &Target) -> Result<()> {
     if target.addresses.len() == 1 {
         return Ok(());
@@ -38,13 +38,13 @@ pub fn await_all(target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// A connection to each node. What one publishes, all are to hear.
+/// One connection per node, each of which must receive the probes of all.
 struct Probes {
     connections: Vec<Connection>,
     poll: Poll,
-    /// What the subjects begin with. No other call has the same.
+    /// Subject prefix, unique to this instance.
     subject: String,
-    /// Who heard whom.
+    /// `received[to][from]` is set once node `to` has delivered a probe from node `from`.
     heard: Vec<Vec<bool>>,
 }
 

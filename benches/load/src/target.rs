@@ -1,20 +1,20 @@
-//! The broker that is measured.
+//! The broker under test.
 
 use anyhow::{Context as _, Result};
 
 use crate::address::Address;
 
-/// A broker of one node, or of several that are one cluster.
+/// A standalone broker or a cluster.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// A node each. Connections are dealt to them in turn.
+    /// One address per node. Connections use them round-robin.
     pub addresses: Vec<Address>,
-    /// Their processes, in the same order, if they run on this machine and their CPU time and memory are wanted.
+    /// The nodes' process IDs in the same order, to measure CPU time and memory; empty if unknown.
     pub server_pids: Vec<u32>,
 }
 
 impl Target {
-    /// Where connection `index` goes.
+    /// The address for connection `index`.
     ///
     /// # Panics
     /// There is no address.
@@ -24,7 +24,7 @@ impl Target {
     }
 
     /// # Errors
-    /// It is not known which process node `index` is.
+    /// The process ID of node `index` is unknown.
     pub fn pid(&self, index: usize) -> Result<u32> {
         let is_paired = self.server_pids.len() == self.addresses.len();
         let pid = self.server_pids.get(index).filter(|_| is_paired);

@@ -1,4 +1,4 @@
-//! The threads of a run.
+//! Helpers for the threads of a run.
 
 use std::thread::{self, ScopedJoinHandle};
 
@@ -7,10 +7,10 @@ use anyhow::{Result, anyhow};
 use crate::poll::nap;
 use crate::progress::TICK;
 
-/// Calls `show` until all threads have ended.
+/// Joins `threads`, calling `show` periodically while they run.
 ///
 /// # Errors
-/// One of them failed.
+/// A thread failed or panicked.
 pub fn await_all<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>, show: impl Fn()) -> Result<Vec<T>> {
     while threads.iter().any(|thread| !thread.is_finished()) {
         nap(TICK);
@@ -27,7 +27,8 @@ pub fn await_all<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>, show: impl Fn
         .collect()
 }
 
-/// Sockets a thread: half of the cores send and half receive, the broker needs them too.
+/// Number of sockets per thread. Senders and receivers each get half as many threads as there are cores, because the broker
+/// needs CPU too.
 #[must_use]
 pub fn per_thread(sockets: usize) -> usize {
     let threads = thread::available_parallelism()

@@ -1,14 +1,14 @@
-//! Numbers as people write and read them.
+//! Parsing and formatting of sizes, durations and rates.
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-/// Reads a number of bytes: `128`, `4KiB`, `1MiB`.
+/// Parses a size: `128`, `4KiB`, `1MiB`.
 ///
 /// # Errors
-/// `text` is no number of bytes.
+/// `text` is not a valid size.
 pub fn parse_bytes(text: &str) -> Result<usize> {
     let (number, unit) = split_unit(text);
     let scale = match unit {
@@ -26,10 +26,10 @@ pub fn parse_bytes(text: &str) -> Result<usize> {
         .with_context(|| format!("{text:?} is too large"))
 }
 
-/// Reads a duration: `500ms`, `3s`, `2m`, or a plain number of seconds.
+/// Parses a duration: `500ms`, `3s`, `2m`, or a plain number of seconds.
 ///
 /// # Errors
-/// `text` is no duration.
+/// `text` is not a valid duration.
 pub fn parse_duration(text: &str) -> Result<Duration> {
     let (number, unit) = split_unit(text);
     let scale = match unit {
@@ -50,7 +50,7 @@ fn split_unit(text: &str) -> (&str, &str) {
     (text[..end].trim_end(), &text[end..])
 }
 
-/// How many publishers (or requesters), and how many on the other side: `8:8`.
+/// An `N:M` argument: the number of publishers or requesters, and of subscribers or responders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sides {
     pub from: usize,
@@ -72,7 +72,7 @@ impl FromStr for Sides {
     }
 }
 
-/// `1234567` as `1,234,567`.
+/// Formats `1234567` as `1,234,567`.
 #[must_use]
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
@@ -86,7 +86,7 @@ pub fn thousands(number: u64) -> String {
     out
 }
 
-/// A rate in the unit that leaves three digits: `3.21M`, `7.90k`, `812`.
+/// Formats a rate compactly: `3.21M`, `7.90k`, `812`.
 #[must_use]
 pub fn rate(per_second: f64) -> String {
     match per_second {
@@ -96,7 +96,7 @@ pub fn rate(per_second: f64) -> String {
     }
 }
 
-/// A time in the unit that reads best: `480 ns`, `126 us`, `3.20 ms`, `1.50 s`.
+/// Formats a time in a suitable unit: `480 ns`, `126 us`, `3.20 ms`, `1.50 s`.
 #[must_use]
 pub fn nanoseconds(ns: f64) -> String {
     match ns {
@@ -108,13 +108,13 @@ pub fn nanoseconds(ns: f64) -> String {
     }
 }
 
-/// A time in nanoseconds, at most what 64 bits hold (584 years).
+/// Converts to nanoseconds, saturating at `u64::MAX` (584 years).
 #[must_use]
 pub fn whole_nanoseconds(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The middle value, or the mean of the middle two. `None` if there is none.
+/// Returns the median, or `None` if `values` is empty.
 #[must_use]
 pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! What processes use: CPU time and memory, as Linux counts them.
+//! Reads the CPU time, memory and disk writes of processes from Linux.
 
 use std::fs;
 use std::time::Duration;
@@ -29,10 +29,10 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
     Ok(pages * page_size() as u64)
 }
 
-/// Bytes that a process had written to disks since it started: proc(5), `/proc/PID/io`.
+/// Bytes that a process has written to disk since it started: proc(5), `/proc/PID/io`.
 ///
 /// # Errors
-/// There is no such process, or it is another user's.
+/// There is no such process, or it belongs to another user.
 pub fn written_bytes(pid: u32) -> Result<u64> {
     let io = read(pid, "io")?;
     let line = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
@@ -47,10 +47,10 @@ pub fn own_cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.try_into().unwrap_or(0))
 }
 
-/// Lets this process, and those it starts, open as many files as the administrator allows.
+/// Raises the open file limit of this process and its children to the hard limit.
 ///
 /// # Errors
-/// The kernel refuses.
+/// `setrlimit` fails.
 pub fn raise_file_limit() -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(
@@ -68,7 +68,7 @@ fn read(pid: u32, file: &str) -> Result<String> {
     fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
 }
 
-/// Fields 14 and 15. The second field is a name in parentheses that may hold anything.
+/// Sums `utime` and `stime`, fields 14 and 15. Field 2, the process name in parentheses, may contain any character.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);

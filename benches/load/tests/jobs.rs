@@ -1,4 +1,4 @@
-//! Every kind of work against a stub.
+//! Tests all benchmarks against stub brokers.
 #![allow(clippy::unwrap_used)]
 
 mod amqp;

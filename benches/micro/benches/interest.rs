@@ -1,4 +1,4 @@
-//! The hot core: what a match costs among 200,000 subscriptions, and a read batch that fans out.
+//! Benchmarks of the routing core: matching among 200,000 subscriptions, and fan-out of a read batch.
 
 use std::hint::black_box;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use mainstem_core::interest::NodeInterest;
 use mainstem_core::{BufferPool, Conn, ConnIo, Cut, Encoder, Entry, Node, Outbound, Publisher, Run, Worker};
 
 const SUBSCRIPTIONS: usize = 200_000;
-/// Messages of one read batch.
+/// Messages per read batch.
 const BATCH: usize = 400;
 
 fn match_subjects(criterion: &mut Criterion) {
@@ -43,7 +43,7 @@ fn match_subjects(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Writes bodies and nothing else.
+/// An encoder that writes only message bodies.
 struct Plain;
 
 static PLAIN: Plain = Plain;
@@ -64,7 +64,7 @@ impl Encoder for Plain {
     }
 }
 
-/// A socket that takes everything.
+/// A connection that discards all output.
 struct Sink;
 
 impl ConnIo for Sink {
@@ -89,7 +89,7 @@ fn connect(worker: &Rc<Worker>) -> Rc<Conn> {
     conn
 }
 
-/// Publishes batches to `recipients` connections on one worker; the time of all.
+/// Publishes `batches` batches to `recipients` connections on one worker, and returns the total time.
 fn fan_out(node: &Node, recipients: usize, own_ids: bool, batches: u64) -> Duration {
     let (sender, receiver) = mpsc::sync_channel(1);
     node.call(0, move |worker| {
@@ -120,7 +120,7 @@ fn fan_out(node: &Node, recipients: usize, own_ids: bool, batches: u64) -> Durat
             .iter()
             .chain([&publisher])
             .for_each(|conn| worker.detach(conn));
-        // The benchmark ended if nobody listens.
+        // Sending fails only if the benchmark has already ended.
         let _ = sender.send(elapsed);
     });
     receiver.recv().unwrap_or_default()

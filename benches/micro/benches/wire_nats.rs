@@ -1,4 +1,4 @@
-//! The codec: what one read of a socket costs to parse, and one delivery to write.
+//! Benchmarks of the NATS codec: parsing one socket read, and encoding one delivery.
 
 use std::hint::black_box;
 
@@ -11,7 +11,7 @@ const LIMITS: Limits = Limits {
     max_payload: 1 << 20,
     headers: true,
 };
-/// As much as a socket is read at once.
+/// Size of one socket read in the broker.
 const READ_BYTES: usize = 64 << 10;
 
 fn parse_publishes(criterion: &mut Criterion) {

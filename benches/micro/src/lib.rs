@@ -1,1 +1,1 @@
-//! Micro benchmarks of the hot core.
+//! Microbenchmarks of the broker's hot paths.

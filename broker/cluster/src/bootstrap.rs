@@ -1,9 +1,9 @@
-//! How nodes find each other, and which one begins a new cluster.
+//! Peer discovery, and the choice of the node that bootstraps a new cluster.
 //!
-//! A node asks every address of its list who is there, its own included. Nodes that are part of no cluster give each one
-//! vote, to the lowest number that they have seen, and keep it while that node answers and wants to begin itself. Who has
-//! the votes of most addresses begins the cluster; so there is one at most. Who sees a node that is part of a cluster waits to
-//! be taken in.
+//! A node probes every configured address, including its own. Each node that is not in a cluster has one vote. It gives it to
+//! the lowest node ID it has seen, and keeps it there while that node responds and votes for itself. The node with the votes of
+//! a majority of addresses bootstraps the cluster, so at most one does. A node that finds an existing member waits to be
+//! admitted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,60 +16,60 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::places::{Places, connected};
 
-/// How long an address may take to answer.
+/// Timeout for probing one address.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Most nodes that are there answer in this time.
+/// Time within which most running nodes respond.
 const SOON: Duration = Duration::from_millis(10);
 
-/// Time between two rounds of questions before the node is part of a cluster, and after.
+/// Interval between probe rounds before the node is in a cluster, and after.
 const PAUSE: Duration = Duration::from_millis(100);
 const LATER_PAUSE: Duration = Duration::from_secs(2);
-/// The same where an address does not answer, at most.
+/// Maximum interval between rounds while some address does not respond.
 const MISSING_PAUSE: Duration = Duration::from_secs(1);
 
-/// Rounds without an answer after which a vote is taken back: the node that had it seems to be gone.
+/// Rounds without a response after which a candidate is presumed dead, and the vote for it withdrawn.
 const PATIENCE_ROUNDS: u32 = 50;
 
-/// What a round of questions comes to.
+/// The result of a probe round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Not enough is known.
+    /// No decision is possible yet.
     Wait,
-    /// This node begins the cluster, together with those that voted for it.
+    /// This node bootstraps the cluster, together with the nodes that voted for it.
     Begin,
-    /// There is a cluster: somebody will take this node in.
+    /// A cluster exists, and will admit this node.
     Join,
 }
 
-/// Asks addresses who is there.
+/// Probes the configured addresses to find the other nodes.
 pub struct Discovery {
     transport: Arc<Transport>,
     addresses: Vec<String>,
-    /// The one of them without whose vote no cluster begins.
+    /// Index of the address whose vote is required to bootstrap a cluster.
     founder: Option<usize>,
-    /// What this node says of itself.
+    /// This node's own `Hello`.
     own: Hello,
     vote: Vote,
-    /// Those that voted for this node, and where they are, as of the last round.
+    /// The nodes that voted for this one in the last round, with their addresses.
     voters: BTreeMap<NodeId, String>,
     places: Places,
     seen: watch::Sender<BTreeMap<NodeId, String>>,
 }
 
-/// Whom this node wants to begin the cluster.
+/// This node's vote for the node that should bootstrap the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Vote {
     node: NodeId,
-    /// Rounds in which that node did not answer.
+    /// Consecutive rounds in which that node did not respond.
     missed: u32,
 }
 
-/// What an address answered.
+/// The response of each configured address, if any.
 type Answers = Vec<Option<Hello>>;
 
 impl Discovery {
-    /// `own` is what the node says of itself; it is part of a cluster already if that says so.
+    /// `own` is this node's `Hello`, which says whether it is already in a cluster.
     pub fn new(transport: Arc<Transport>, addresses: Vec<String>, own: Hello) -> Self {
         let vote = Vote {
             node: own.node_id,
@@ -90,27 +90,27 @@ impl Discovery {
         discovery
     }
 
-    /// No cluster begins without the vote of the node at this address, which is one of the list. Nodes that are added to it, and
-    /// are most of it from then on, begin no cluster of their own while the ones before them are not reached.
+    /// Requires the vote of the node at `founder`, one of the configured addresses, for bootstrapping. This keeps added nodes
+    /// that form a majority of the list from starting their own cluster while the original ones are unreachable.
     #[must_use]
     pub fn only_with(mut self, founder: &str) -> Self {
         self.founder = self.addresses.iter().position(|address| address == founder);
         self
     }
 
-    /// Who was found, and where.
+    /// Watches the discovered nodes and their addresses.
     pub fn seen(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.seen.subscribe()
     }
 
-    /// The other nodes that voted for this one: they begin the cluster with it, so that whoever else might begin one needs
-    /// one of them.
+    /// Returns the other nodes that voted for this one. They become its founding members, and any rival majority would need one
+    /// of them.
     pub fn voters(&self) -> BTreeMap<NodeId, String> {
         self.voters.clone()
     }
 
-    /// Returns when it is known whether this node begins a cluster. At once, if it is part of one, or has no addresses to
-    /// ask.
+    /// Waits until it is decided whether this node bootstraps a cluster or joins one. Returns at once if it is already a member
+    /// or has no addresses to probe.
     pub async fn decide(&mut self) -> Decision {
         loop {
             if self.own.initialised {
@@ -130,7 +130,7 @@ impl Discovery {
             match decide(&self.own, self.vote.node, &answers, self.founder) {
                 Decision::Wait => tokio::time::sleep(PAUSE).await,
                 decision => {
-                    // From now on nobody else begins one with this node's vote.
+                    // Advertise membership, so that this node's vote cannot bootstrap another cluster.
                     self.own.initialised = true;
                     self.tell();
                     return decision;
@@ -139,12 +139,12 @@ impl Discovery {
         }
     }
 
-    /// Goes on looking who is where, for ever.
+    /// Keeps probing forever, to track the nodes' addresses.
     pub async fn keep_looking(mut self) {
         let mut pause = PAUSE;
         loop {
             let transport = Arc::clone(&self.transport);
-            // Who opens a stream may be new, and does not wait for addresses that are slow to answer.
+            // An incoming stream may be from a new node, so restart the round instead of waiting for slow addresses.
             let answers = tokio::select! {
                 answers = self.ask() => answers,
                 () = transport.opened() => continue,
@@ -161,7 +161,7 @@ impl Discovery {
                 () = transport.opened() => {
                     pause = PAUSE;
                     if all_known {
-                        // Who is new then is at none of these addresses.
+                        // All configured addresses have responded, so a new node must be at another one.
                         self.find_places(&answers, transport.take_met());
                     }
                 }
@@ -169,7 +169,8 @@ impl Discovery {
         }
     }
 
-    /// Asks all addresses. Who has answered is found at once; who opened a stream from elsewhere as soon as it is not one of these.
+    /// Probes all addresses. Responders are recorded at once, and nodes that connected from elsewhere once the prompt responses
+    /// are in.
     async fn ask(&mut self) -> Answers {
         let mut questions = JoinSet::new();
         for (at, address) in self.addresses.iter().cloned().enumerate() {
@@ -197,13 +198,14 @@ impl Discovery {
         answers
     }
 
-    /// Takes over who answered, who was `met` because it opened a stream to this node, and whom the answers tell of.
+    /// Updates the known addresses from the responses, from `met` (nodes that opened a stream to this one), and from the peers
+    /// that the responses list.
     fn find_places(&mut self, answers: &Answers, met: BTreeMap<NodeId, String>) {
         let (own, now) = (self.own.node_id, Instant::now());
         let transport = &self.transport;
         self.places
             .look(|id| transport.is_connected(id, Service::Live), now);
-        // Who answers at an address of the list is known by that, wherever it connects from.
+        // A response at a configured address takes precedence over the address that a node connects from.
         for (id, address) in met.into_iter().chain(found(&self.own, &self.addresses, answers)) {
             self.places.is_at(id, &address, now);
         }
@@ -222,7 +224,7 @@ impl Discovery {
     fn tell(&self) {
         let mut extra = self.vote.node.to_le_bytes().to_vec();
         for (id, address) in self.seen.borrow().iter() {
-            // Others are told of nodes that are there, so that one that is gone is forgotten by all.
+            // Advertise only connected nodes, so that all nodes eventually forget a departed one.
             if self.transport.is_connected(*id, Service::Live)
                 && let Ok(len) = u16::try_from(address.len())
             {
@@ -238,7 +240,7 @@ impl Discovery {
     }
 }
 
-/// The other nodes, each with the address by which it wants to be reached; one that names none is reached where it answered.
+/// Returns the other nodes that responded, each with its advertised address, or else the one at which it responded.
 fn found(own: &Hello, addresses: &[String], answers: &Answers) -> BTreeMap<NodeId, String> {
     let mut found = BTreeMap::new();
     for (address, hello) in addresses.iter().zip(answers) {
@@ -247,7 +249,7 @@ fn found(own: &Hello, addresses: &[String], answers: &Answers) -> BTreeMap<NodeI
         };
         let is_named = !hello.anywhere && !hello.address.is_empty();
         let address = if is_named { &hello.address } else { address };
-        // Of several addresses of the list, always the same.
+        // If a node responds at several addresses, always use the first.
         found.entry(hello.node_id).or_insert_with(|| address.clone());
     }
     found
@@ -258,8 +260,8 @@ fn voted(hello: &Hello) -> NodeId {
     vote.map_or(0, NodeId::from_le_bytes)
 }
 
-/// The vote stays where it is while that node answers, unless that has given its own to another: of nodes that come one after
-/// the other, each might have one vote for ever. A vote for this node itself goes to a lower one at once.
+/// Computes this node's next vote. It stays with a responding candidate, unless that now votes for another node; otherwise nodes
+/// that start one by one could each hold one vote forever. A vote for this node itself moves to a lower ID at once.
 fn next_vote(vote: Vote, own: &Hello, answers: &Answers) -> Vote {
     let mut ids: Vec<NodeId> = answers.iter().flatten().map(|hello| hello.node_id).collect();
     ids.push(own.node_id);
@@ -294,7 +296,7 @@ fn decide(own: &Hello, vote: NodeId, answers: &Answers, founder: Option<usize>) 
     if others().any(|hello| hello.initialised) {
         return Decision::Join;
     }
-    // An address that this node is behind counts for it; one that is not in the list counts as well.
+    // This node counts towards the total even if none of the configured addresses is its own.
     let own_address = answers.iter().flatten().any(|hello| hello.node_id == own.node_id);
     let addresses = answers.len() + usize::from(!own_address);
     let others_for = others().filter(|hello| voted(hello) == own.node_id).count();
@@ -334,10 +336,10 @@ mod tests {
     fn who_has_most_votes_begins() {
         let own = hello(1, 1);
         let table = [
-            // Alone, with no list.
+            // A single node without an address list.
             (vec![], Decision::Begin),
             (vec![Some(own.clone())], Decision::Begin),
-            // One of three is not most of them.
+            // One of three is not a majority.
             (vec![Some(own.clone()), None, None], Decision::Wait),
             (vec![Some(own.clone()), Some(hello(2, 2)), None], Decision::Wait),
             (vec![Some(own.clone()), Some(hello(2, 1)), None], Decision::Begin),
@@ -433,7 +435,7 @@ mod tests {
         assert_eq!(begun, Some(1), "{votes:?}");
     }
 
-    /// Whatever the numbers of five nodes and the order in which they see each other, one begins at most.
+    /// At most one of five nodes bootstraps, whatever the order in which they see each other.
     #[test]
     fn two_never_begin() {
         for seed in 0..2_000_u64 {

@@ -1,4 +1,4 @@
-//! All links of a node.
+//! The [`Cluster`]: a node's links to all its peers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -15,15 +15,16 @@ use crate::link::Link;
 use crate::snapshot::PeerSnapshot;
 use crate::urls::{ClientUrls, Urls};
 
-/// How a node's links are.
+/// Settings of a node's links.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// This node's name, which peers show.
+    /// This node's name, shown in its peers' monitoring.
     pub name: String,
-    /// Bytes on their way to one peer that its workers have not handled, at most. One message that is larger goes alone.
-    /// Default 8 MiB; less than the transport's own bound.
+    /// Maximum bytes sent to a peer that its workers have not yet handled. A larger message is sent alone. The default, 8 MiB,
+    /// is below the transport's own limit.
     pub window_bytes: usize,
-    /// A peer that has not answered for so long can not be reached, whatever the transport says. Default 10 s.
+    /// Time without a response after which a peer counts as unreachable, even if the transport is connected. The default is 10
+    /// s.
     pub answer_timeout: Duration,
 }
 
@@ -41,13 +42,13 @@ impl Default for Options {
 pub struct Cluster {
     shared: Arc<Shared>,
     runtime: Handle,
-    /// Held while the peers change.
+    /// Serializes changes to the set of peers.
     changing: Mutex<()>,
 }
 
 pub(crate) type Links = BTreeMap<NodeId, Arc<Link>>;
 
-/// What all links know.
+/// State shared by all links.
 pub(crate) struct Shared {
     pub(crate) node: Arc<Node>,
     pub(crate) transport: Arc<Transport>,
@@ -57,8 +58,8 @@ pub(crate) struct Shared {
 }
 
 impl Cluster {
-    /// Takes what comes in for the service `Live` of the transport, which must not be listening yet. Links live on the
-    /// runtime on which this is called.
+    /// Registers the handler for the transport's `Live` service, so call it before the transport listens. Links run on the
+    /// current tokio runtime.
     pub fn new(node: Arc<Node>, transport: Arc<Transport>, options: Options) -> Arc<Self> {
         let shared = Arc::new(Shared {
             node,
@@ -76,8 +77,8 @@ impl Cluster {
         })
     }
 
-    /// Who the peers are, with their addresses for monitoring; how they are reached is told to the transport. Those that
-    /// are not named any more are let go, and nothing is left of what they wanted. This node itself is left out.
+    /// Sets the peers, ignoring this node. The addresses are only for monitoring; the transport is configured separately. Links
+    /// to omitted peers are closed, and their interest is removed.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, String>) {
         let _changing = self.changing.lock();
         let before = self.shared.links.load_full();
@@ -106,30 +107,30 @@ impl Cluster {
         self.shared.urls_changed();
     }
 
-    /// Where clients reach this node: told to peers.
+    /// Sets this node's client URLs, which are advertised to its peers.
     pub fn set_urls(&self, urls: ClientUrls) {
         self.shared.urls.set_own(urls);
         self.shared.urls_changed();
     }
 
-    /// Where clients reach this node and the peers it is linked with: this node's own first, none twice.
+    /// The client URLs of this node and then of its linked peers, without duplicates.
     pub fn urls(&self) -> ClientUrls {
         self.shared.all_urls()
     }
 
-    /// Calls `changed` with what [`Cluster::urls`] gives, each time it is different. One call at a time; it must not
-    /// block, nor change peers or URLs. A later one takes its place.
+    /// Sets the callback for changes of [`Cluster::urls`], replacing any earlier one. Calls are serialized. The callback must
+    /// not block, or change peers or URLs.
     pub fn on_urls(&self, changed: impl Fn(ClientUrls) + Send + Sync + 'static) {
         self.shared.urls.set_callback(Box::new(changed));
     }
 
-    /// Peers by id, for monitoring.
+    /// Returns the state of each peer in ID order, for monitoring.
     pub fn snapshot(&self) -> Vec<PeerSnapshot> {
         let links = self.shared.links.load();
         links.values().map(|link| link.snapshot()).collect()
     }
 
-    /// Both know each other's interest, and messages for the peer are sent.
+    /// Whether the link is open in both directions, so that interest is exchanged and messages flow.
     pub fn is_linked(&self, id: NodeId) -> bool {
         let links = self.shared.links.load();
         links.get(&id).is_some_and(|link| link.is_linked())
@@ -159,7 +160,7 @@ impl Shared {
     }
 }
 
-/// What the transport calls.
+/// Dispatches the transport's events to the links.
 struct Receiver(Weak<Shared>);
 
 impl Receiver {

@@ -1,4 +1,4 @@
-//! The receiving half of a link: what a peer sends.
+//! The receiving half of a link.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use parking_lot::Mutex;
 
 use crate::codec::{Malformed, Record, Status, decode};
 
-/// What this node knows of what a peer sends.
+/// The state of the link from a peer to this node.
 #[derive(Default)]
 pub(crate) struct Inbound {
     state: State,
-    /// Messages since the peer's link opened.
+    /// Messages received since the peer opened its link.
     count: u64,
     pending: Arc<Pending>,
-    /// While the peer tells anew what it wants: what it has named so far. What it wanted before stays until all is told, so
-    /// that nothing is missing meanwhile.
+    /// The interest received so far during a resynchronization. Earlier interest is kept until that completes, so that no
+    /// subscription is missing in between.
     named: Option<HashSet<Key>>,
 }
 
-/// Where clients reach the peer, in one way.
+/// A peer's client URLs of one kind.
 pub(crate) enum Found {
     Tcp(Vec<String>),
     Websocket(Vec<String>),
@@ -41,15 +41,16 @@ fn key(wanted: &Wanted<'_>) -> Key {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// What the peer wants is not known: its link has not opened, or it was forgotten meanwhile.
+    /// The peer's interest is unknown: its link has not opened, or was invalidated.
     #[default]
     Unknown,
     Open,
-    /// It sent what is not understood. Nothing more is taken until its link opens anew.
+    /// The peer sent a malformed message. Further messages are ignored until it reopens its link.
     Refused,
 }
 
-/// What arrived since a fence. The next one is answered when all of it has been handled.
+/// Shared by all messages received since the last fence. The next fence is answered when the last of them is handled and drops
+/// it.
 #[derive(Default)]
 struct Pending(Mutex<Option<Answer>>);
 
@@ -63,12 +64,12 @@ impl Drop for Pending {
 }
 
 impl Inbound {
-    /// What the peer wants is known.
+    /// Whether the peer's link is open, so that its interest is known.
     pub(crate) fn is_open(&self) -> bool {
         self.state == State::Open
     }
 
-    /// The peer's link begins.
+    /// Resets the state when the peer opens its link.
     pub(crate) fn open(&mut self, peer: &Peer) {
         let knew_any = peer.traffic().wanted > 0;
         *self = Self {
@@ -78,13 +79,13 @@ impl Inbound {
         };
     }
 
-    /// The peer can not be reached: what it wants is of no use.
+    /// Removes the interest of a peer that has become unreachable.
     pub(crate) fn forget(&mut self, peer: &Peer) {
         peer.forget_wanted();
         self.state = State::Unknown;
     }
 
-    /// Takes a message in; gives what is in it of where clients reach the peer to `urls`.
+    /// Processes one message, and passes any client URLs in it to `urls`.
     pub(crate) fn take(
         &mut self,
         peer: &Peer,
@@ -100,7 +101,7 @@ impl Inbound {
         let mut is_whole = false;
         let mut arrival = peer.arrival();
         let decoded = decode(message, &mut |record| match record {
-            // Without what came before it, a change means nothing.
+            // Ignore interest changes without the initial interest that they apply to.
             Record::Message(PeerMessage::Wanted(_)) if !is_open => {}
             Record::Message(message) => {
                 if let (Some(named), PeerMessage::Wanted(wanted)) = (&mut *named, &message) {
@@ -123,7 +124,7 @@ impl Inbound {
         decoded
     }
 
-    /// The peer has sent so many messages since its link opened, and wants to know when they have been handled.
+    /// Answers a fence once its `count` messages have been handled, or requests a resync if any are missing.
     pub(crate) fn fence(&mut self, count: u64, answer: Answer) {
         match self.state {
             State::Refused => answer.send(Status::Refused.encode()),

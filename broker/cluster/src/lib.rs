@@ -1,15 +1,15 @@
 //! Live messages between the nodes of a cluster.
 //!
-//! Owns the links that carry what `mainstem-core` has for a peer ([`mainstem_core::Peer`]): interest, batches of messages,
-//! forwarded runs. Each node has one link to each peer, which is the sending half; what the peer's link sends is taken in
-//! by the other half. It must never know a messaging protocol, nor whether the nodes agree on anything: a cluster without
-//! a quorum still carries messages. Owns also how nodes find each other, and which one begins a new cluster ([`Discovery`]).
+//! This crate owns the links that carry the core's traffic for a peer ([`mainstem_core::Peer`]): interest, message batches and
+//! forwarded runs. Each node has one outgoing link to each peer, and a receiver for that peer's link. It also owns peer
+//! discovery, and the choice of the node that bootstraps a new cluster ([`Discovery`]). It must not depend on a messaging
+//! protocol or on consensus: a cluster without a quorum still carries messages.
 //!
-//! **A link** opens by a request, tells the whole interest, then takes from the peer's queue. Every so many bytes it asks
-//! for a *fence*, which the receiver answers when its workers have handled all before it: no more than
-//! [`Options::window_bytes`] are on their way, so that a slow receiver holds back the queue and not its own memory; and
-//! the answer says whether anything is missing. A link to which anything is missing opens anew. Two nodes are linked only
-//! if each reaches the other: the interest of a node that is not reached would be of no use.
+//! **A link** opens with a request, sends the full interest, and then drains the peer's queue. It regularly sends a *fence*,
+//! which the receiver acknowledges once its workers have processed everything before it. At most [`Options::window_bytes`] are
+//! in flight, so a slow receiver backs up the sender's queue instead of its own memory. The acknowledgement also reveals lost
+//! data, after which the link reopens. Two nodes are linked only if each reaches the other, since the interest of an unreachable
+//! node is useless.
 
 mod bootstrap;
 mod cluster;
@@ -24,7 +24,7 @@ mod urls;
 
 pub use bootstrap::{Decision, Discovery};
 pub use cluster::{Cluster, Options};
-/// There for the fuzz target only, which cargo-fuzz builds so.
+/// Exported only for the fuzz target; cargo-fuzz sets this flag.
 #[cfg(fuzzing)]
 pub use codec::hear;
 pub use mainstem_transport::NodeId;

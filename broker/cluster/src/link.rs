@@ -1,4 +1,4 @@
-//! A link to one peer, and what comes from there.
+//! The link to one peer: its lifecycle, its send loop and its incoming traffic.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -19,24 +19,24 @@ use crate::outgoing::{End, Outgoing};
 use crate::snapshot::PeerSnapshot;
 use crate::urls::ClientUrls;
 
-/// A link on which nothing is asked for so long asks: so it is known that the peer takes what is sent.
+/// Interval between keepalive fences, which confirm that the peer is processing messages.
 const BEAT: Duration = Duration::from_secs(1);
-/// Before a link that failed opens again: at first, and at most.
+/// Initial and maximum delay before reopening a failed link.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 type OwnUrls = watch::Receiver<Arc<ClientUrls>>;
 
-/// One peer.
+/// Both directions of the connection to one peer.
 pub(crate) struct Link {
     id: NodeId,
-    /// Its place in the core, when it has one.
+    /// The peer's handle in the core, once it is registered.
     peer: OnceLock<Peer>,
     inbound: Mutex<Inbound>,
-    /// The transport has a stream to it.
+    /// Whether the transport's stream to the peer is connected.
     up: watch::Sender<bool>,
-    /// It is open: what is for the peer is sent.
+    /// The outgoing link is open, so messages for the peer are sent.
     is_open: AtomicBool,
-    /// The peer says that it knows nothing of this node: there is something to tell it.
+    /// Notified when the peer reports that it lacks this node's interest.
     asked: Notify,
     task: Mutex<Option<AbortHandle>>,
     rtt_us: AtomicU64,
@@ -44,13 +44,13 @@ pub(crate) struct Link {
     facts: Mutex<Facts>,
 }
 
-/// What is known of a peer.
+/// A peer's details, for monitoring and client discovery.
 #[derive(Default)]
 struct Facts {
     address: String,
     name: String,
     urls: ClientUrls,
-    /// Since when it is open, and when the peer last answered.
+    /// The times at which the link opened and the peer last responded.
     since: Option<SystemTime>,
     heard: Option<SystemTime>,
 }
@@ -91,7 +91,7 @@ impl Link {
         *self.task.lock() = Some(task);
     }
 
-    /// Ends it for good.
+    /// Stops the link permanently.
     pub(crate) fn stop(&self) {
         let task = self.task.lock().take();
         task.iter().for_each(AbortHandle::abort);
@@ -106,7 +106,7 @@ impl Link {
         self.unanswered_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Both know each other's interest, and messages are sent.
+    /// Whether the link is open in both directions, so that interest is exchanged and messages flow.
     pub(crate) fn is_linked(&self) -> bool {
         self.is_open.load(Ordering::Acquire) && self.inbound().is_open()
     }
@@ -134,7 +134,7 @@ impl Link {
         }
     }
 
-    /// Takes in what the peer sent.
+    /// Handles a message from the peer.
     pub(crate) fn take(&self, message: &Bytes, shared: &Shared) {
         let Some(peer) = self.peer.get() else { return };
         let mut is_changed = false;
@@ -157,9 +157,9 @@ impl Link {
         }
     }
 
-    /// Answers what the peer asks.
+    /// Handles a control request from the peer.
     pub(crate) fn answer(&self, request: &[u8], answer: Answer) {
-        // Without a place it can not be linked yet; it asks again.
+        // The peer is not registered with the core yet. Dropping the request makes it retry.
         let Some(peer) = self.peer.get() else { return };
         match Request::decode(request) {
             Ok(Request::Open { .. }) if !*self.up.borrow() => answer.send(Status::Unready.encode()),
@@ -182,7 +182,7 @@ impl Link {
         }
     }
 
-    /// Keeps the link up until the task is aborted.
+    /// Keeps the link open, reopening it after failures, until the task is aborted.
     pub(crate) async fn keep(self: Arc<Self>, shared: Arc<Shared>) {
         let peer = self.take_place(&shared).await;
         if shared.transport.is_connected(self.id, Service::Live) {
@@ -207,13 +207,13 @@ impl Link {
             }
             self.give_up(peer, &shared);
             tokio::time::sleep(PAUSE.0).await;
-            // A peer that reaches this node can most likely be reached.
+            // Retry early if the peer contacts this node, because it is then probably reachable.
             let _ = tokio::time::timeout(pause - PAUSE.0, self.asked.notified()).await;
             pause = (pause * 2).min(PAUSE.1);
         }
     }
 
-    /// Opens the link and keeps it, as long as it goes; says why it ended, and whether it was open.
+    /// Opens the link and runs it until it fails. Returns the reason, and whether it had opened.
     async fn once(&self, peer: &Peer, shared: &Shared, was_linked: bool) -> (End, bool) {
         let mut outgoing = match Outgoing::open(self, shared).await {
             Ok(outgoing) => outgoing,
@@ -225,7 +225,7 @@ impl Link {
         (self.run(&mut outgoing, peer, shared).await, true)
     }
 
-    /// The peer's place in the core. One that was let go just now may still have it.
+    /// Registers the peer with the core, retrying because a link that was just removed may still hold the slot.
     async fn take_place(&self, shared: &Shared) -> &Peer {
         let mut is_said = false;
         loop {
@@ -241,7 +241,7 @@ impl Link {
         }
     }
 
-    /// The peer can not be reached.
+    /// Drops the queue, interest and URLs of an unreachable peer.
     fn give_up(&self, peer: &Peer, shared: &Shared) {
         peer.close();
         self.inbound().forget(peer);
@@ -250,7 +250,7 @@ impl Link {
         shared.urls_changed();
     }
 
-    /// Sends the whole interest, then what waits, until the link ends.
+    /// Sends this node's full interest and then queued messages, until the link ends.
     async fn run(&self, outgoing: &mut Outgoing<'_>, peer: &Peer, shared: &Shared) -> End {
         peer.open();
         self.is_open.store(true, Ordering::Release);
@@ -286,7 +286,7 @@ impl Link {
         loop {
             tokio::select! {
                 () = has_ended(&mut up) => return Err(End::Down),
-                // Its answer says whether it is so by now.
+                // The fence's response shows whether the peer really needs a resync.
                 () = self.asked.notified() => outgoing.fence(),
                 answered = outgoing.answered(), if outgoing.has_fence() => answered?,
                 _ = urls.changed() => {
@@ -306,7 +306,7 @@ impl Link {
                         return Err(End::Again("too many pending subscription changes"));
                     }
                     outgoing.send_all(&mut packer).await?;
-                    // What waits is never at its end on a busy node, and others want the thread too.
+                    // The queue may never drain on a busy node, so yield to other tasks.
                     tokio::task::coop::consume_budget().await;
                 }
             }
@@ -315,6 +315,6 @@ impl Link {
 }
 
 async fn has_ended(up: &mut watch::Receiver<bool>) {
-    // The sender is the link itself.
+    // The link owns the sender, so this cannot fail.
     let _ = up.wait_for(|up| !up).await.is_err();
 }

@@ -1,4 +1,4 @@
-//! What is on its way on a link that is open.
+//! The sending half of an open link, with its fences and flow control window.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -14,10 +14,10 @@ use crate::cluster::Shared;
 use crate::codec::{Malformed, Packer, Request, Status, takes_websocket_urls};
 use crate::link::Link;
 
-/// Why a link ended.
+/// The reason that a link ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum End {
-    /// It is to open anew, at once.
+    /// The link must be reopened immediately, to resynchronize.
     #[error("resynchronizing: {0}")]
     Again(&'static str),
     #[error("RPC stream closed")]
@@ -34,35 +34,35 @@ pub(crate) enum End {
     Answer(#[from] Malformed),
 }
 
-/// Pause when the transport has no room; the window is to keep it from that.
+/// Delay before retrying when the transport's queue is full, which the window normally prevents.
 const NO_ROOM: Duration = Duration::from_millis(2);
 
 type Answered = Pin<Box<dyn Future<Output = Result<Bytes, CallError>> + Send>>;
 
-/// A request that is answered when all before it have been handled.
+/// A pending request that the peer answers once it has handled all earlier messages.
 struct Fence {
     answered: Answered,
     since: Instant,
-    /// What it covers.
+    /// Bytes sent between the previous fence and this one.
     bytes: usize,
 }
 
-/// The messages of one opening of a link.
+/// Send state of a link, from one open until it ends.
 pub(crate) struct Outgoing<'a> {
     link: &'a Link,
     shared: &'a Shared,
-    /// Messages sent.
+    /// Messages sent since the link opened.
     count: u64,
     /// Bytes sent since the last fence.
     unfenced: usize,
-    /// Bytes sent that no answer covers.
+    /// Bytes sent that no fence response has acknowledged.
     unanswered: usize,
     fences: VecDeque<Fence>,
     takes_websocket_urls: bool,
 }
 
 impl<'a> Outgoing<'a> {
-    /// Asks the peer to take what comes from now on.
+    /// Opens the link with a request to the peer.
     pub(crate) async fn open(link: &'a Link, shared: &'a Shared) -> Result<Self, End> {
         let request = Request::Open {
             name: shared.options.name.clone(),
@@ -89,7 +89,7 @@ impl<'a> Outgoing<'a> {
         self.takes_websocket_urls
     }
 
-    /// More may be sent.
+    /// Whether the window allows more data to be sent.
     pub(crate) fn has_room(&self) -> bool {
         self.unanswered < self.shared.options.window_bytes
     }
@@ -98,7 +98,7 @@ impl<'a> Outgoing<'a> {
         !self.fences.is_empty()
     }
 
-    /// Sends what was packed, as there is room.
+    /// Sends all packed messages, waiting for window space as needed.
     pub(crate) async fn send_all(&mut self, packer: &mut Packer) -> Result<(), End> {
         for message in packer.take() {
             self.send(message).await?;
@@ -131,18 +131,18 @@ impl<'a> Outgoing<'a> {
         Ok(())
     }
 
-    /// Asks when all that was sent will have been handled.
+    /// Sends a fence that covers all messages sent so far.
     pub(crate) fn fence(&mut self) {
         let request = Request::Fence { count: self.count }.encode();
         let timeout = self.shared.options.answer_timeout;
         let (transport, to) = (Arc::clone(&self.shared.transport), self.link.id());
         let mut answered = transport.call(to, Service::Live, request.clone(), timeout);
-        // A peer that hangs makes no room either.
+        // Limit the retries, because a hung peer never drains the transport's queue.
         let deadline = Instant::now() + timeout;
         let asking = async move {
             loop {
                 match answered.await {
-                    // One message can be more than there is room for.
+                    // A single large message can fill the transport's queue.
                     Err(CallError::Full) if Instant::now() < deadline => tokio::time::sleep(NO_ROOM).await,
                     answer => return answer,
                 }
@@ -156,7 +156,7 @@ impl<'a> Outgoing<'a> {
         });
     }
 
-    /// The next fence was answered. May be dropped and called again.
+    /// Waits for the response to the oldest fence, and releases its bytes from the window. Cancel-safe.
     pub(crate) async fn answered(&mut self) -> Result<(), End> {
         let answer = poll_fn(|cx| match self.fences.front_mut() {
             Some(fence) => fence.answered.as_mut().poll(cx),

@@ -1,7 +1,7 @@
-//! Where the other nodes are, as far as this one knows.
+//! The known addresses of the other nodes.
 //!
-//! A node may have several addresses: the one in this node's list, the one from which it connected, and those by which
-//! others know it. One that leads there is kept, so that no connection ends because somebody else uses another one.
+//! A node may have several: the configured one, the source of its connections, and those that other nodes use. A working address
+//! is kept, so that learning another one never breaks a connection.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,40 +9,40 @@ use std::time::Duration;
 use mainstem_transport::NodeId;
 use tokio::time::Instant;
 
-/// Nodes at most, and addresses of each.
+/// Maximum nodes tracked, and addresses per node.
 const MAX_NODES: usize = 64;
 const MAX_ADDRESSES: usize = 4;
 
-/// How long an address is tried while there is another one.
+/// Time that an unreachable address is tried before moving on to the next.
 const TRY: Duration = Duration::from_secs(3);
 
-/// A node of which there was no sign for so long is forgotten. When it comes back it connects, or others tell of it.
+/// A node that is not seen or reported for this long is forgotten. If it returns, it connects or other nodes report it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The other nodes.
+/// The candidate addresses of each known node.
 #[derive(Debug, Default)]
 pub(crate) struct Places(BTreeMap<NodeId, Place>);
 
 #[derive(Debug)]
 struct Place {
-    /// The first one is used. Never empty.
+    /// Never empty. The first address is the one in use.
     addresses: Vec<String>,
-    /// Since when it is tried, or when it last led there.
+    /// The time at which the current address was selected or last worked.
     tried: Instant,
-    /// The last sign of the node.
+    /// The last time the node was seen or reported.
     noticed: Instant,
     is_connected: bool,
 }
 
 impl Places {
-    /// Each node with the address to use.
+    /// Returns the address in use for each node.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, String> {
         let used = |place: &Place| place.addresses.first().cloned();
         let all = self.0.iter();
         all.filter_map(|(id, place)| Some((*id, used(place)?))).collect()
     }
 
-    /// Takes in to which nodes there is a connection; goes on to the next address of those that are not reached.
+    /// Updates each node's connection state, rotates the addresses of unreachable nodes, and forgets expired ones.
     pub(crate) fn look(&mut self, is_connected: impl Fn(NodeId) -> bool, now: Instant) {
         for (id, place) in &mut self.0 {
             place.is_connected = is_connected(*id);
@@ -57,7 +57,8 @@ impl Places {
             .retain(|_, place| now.duration_since(place.noticed) <= PATIENCE);
     }
 
-    /// The node answered at this address, or connected from there. Whoever was there before is not any more.
+    /// Records that the node responded at, or connected from, this address. Removes the address from other nodes that are
+    /// disconnected.
     pub(crate) fn is_at(&mut self, id: NodeId, address: &str, now: Instant) {
         let mut is_shared = false;
         for (_, other) in self.0.iter_mut().filter(|(other, _)| **other != id) {
@@ -69,7 +70,7 @@ impl Places {
         }
         self.0.retain(|_, place| !place.addresses.is_empty());
         if is_shared {
-            // A name of several nodes, of which any may answer.
+            // The address is shared by several nodes, any of which may respond, so treat it only as a hint.
             return self.may_be_at(id, address, now);
         }
         let Some(place) = self.place(id, address, now) else {
@@ -78,7 +79,7 @@ impl Places {
         if place.addresses.first().is_some_and(|used| used == address) {
             return;
         }
-        // A connection may have ended without anybody having noticed yet: then this one is the next.
+        // A connected node keeps its current address. The new one goes second, in case that connection has already failed.
         let at = usize::from(place.is_connected);
         place.addresses.retain(|known| known != address);
         place.addresses.insert(at, address.to_owned());
@@ -88,7 +89,7 @@ impl Places {
         }
     }
 
-    /// Somebody who reaches the node by this address tells of it.
+    /// Records an address that another node reported, as the last candidate.
     pub(crate) fn may_be_at(&mut self, id: NodeId, address: &str, now: Instant) {
         if let Some(place) = self.place(id, address, now)
             && !place.addresses.iter().any(|known| known == address)
@@ -98,7 +99,7 @@ impl Places {
         }
     }
 
-    /// What is known of a node of which there is a sign; `None`: there are too many.
+    /// Marks a node as seen and returns its entry, creating it if needed. Returns `None` if `MAX_NODES` are already tracked.
     fn place(&mut self, id: NodeId, address: &str, now: Instant) -> Option<&mut Place> {
         if self.0.len() >= MAX_NODES && !self.0.contains_key(&id) {
             return None;
@@ -114,8 +115,8 @@ impl Places {
     }
 }
 
-/// The nodes that a hello tells of, behind its vote: `[number u64][length u16][address]`, little-endian. What can not be read
-/// ends the list.
+/// Parses the nodes listed after the vote in a hello's `extra`, each as `[ID u64][length u16][address]`, little-endian. Stops at
+/// the first malformed entry.
 pub(crate) fn connected(extra: &[u8]) -> Vec<(NodeId, String)> {
     let mut nodes = Vec::new();
     let mut rest = extra.get(8..).unwrap_or_default();
@@ -164,7 +165,7 @@ mod tests {
         places.may_be_at(1, "localhost:1", now);
         places.look(|_| true, now + 2 * TRY);
         assert_eq!(at(&places, 1).as_deref(), Some("n1:1"));
-        // It moved, and the old connection ended later.
+        // The node moved to another address, and its old connection has now closed.
         let later = now + 4 * TRY;
         places.look(|_| false, later);
         assert_eq!(at(&places, 1).as_deref(), Some("10.0.0.1:1"));

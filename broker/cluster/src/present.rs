@@ -1,4 +1,4 @@
-//! Who is there when a node starts.
+//! Finds the nodes that are running when this one starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,17 +8,17 @@ use mainstem_transport::{Hello, NodeId, Transport};
 
 use crate::places::connected;
 
-/// The other nodes that are there.
+/// The other running nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Present {
-    /// Where each is reached.
+    /// Each node's address.
     pub nodes: BTreeMap<NodeId, String>,
-    /// Those that are part of a cluster already.
+    /// The nodes that already belong to a cluster.
     pub members: BTreeSet<NodeId>,
 }
 
-/// Who answers at these addresses, and whom those tell of. Waits no longer than `patience`, and not for addresses where nobody
-/// listens.
+/// Returns the nodes that respond at these addresses, and the nodes that they report. Waits at most `timeout`, and not at all
+/// for refused connections.
 pub async fn present(
     transport: &Arc<Transport>,
     addresses: &[String],

@@ -1,28 +1,28 @@
-//! What monitoring shows of a peer.
+//! Peer statistics for monitoring.
 
 use std::time::SystemTime;
 
 use mainstem_core::PeerTraffic;
 use mainstem_transport::NodeId;
 
-/// A peer as it is now.
+/// A snapshot of a peer's link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerSnapshot {
     pub id: NodeId,
-    /// As the peer calls itself; empty until it was linked once.
+    /// The name that the peer announced. Empty until it has opened a link.
     pub name: String,
-    /// As it was given to [`Cluster::set_peers`](crate::Cluster::set_peers).
+    /// The address passed to [`Cluster::set_peers`](crate::Cluster::set_peers).
     pub address: String,
-    /// Messages for it are sent.
+    /// The outgoing link is open.
     pub is_up: bool,
-    /// Since when the link is open, and when the peer last answered on it; `None`: never yet.
+    /// The times at which the link opened and the peer last responded on it, if ever.
     pub since: Option<SystemTime>,
     pub heard: Option<SystemTime>,
-    /// Messages and bytes since it became a peer. `traffic.wanted`: filters and queue groups that it has subscriptions to.
-    /// `traffic.dropped_msgs`: what was for it and had no room.
+    /// Traffic since the peer was added, with the number of filters and queue groups that it subscribes to, and the messages
+    /// dropped because its queue was full.
     pub traffic: PeerTraffic,
-    /// Bytes on their way that its workers have not handled, as far as is known.
+    /// Bytes sent that the peer has not yet confirmed as handled.
     pub unanswered_bytes: usize,
-    /// How long the last fence took, with all that was before it; 0: not known.
+    /// Round-trip time of the last fence, including the handling of earlier messages. 0 if unknown.
     pub rtt_us: u64,
 }

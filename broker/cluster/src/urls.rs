@@ -1,4 +1,4 @@
-//! Where clients reach the nodes of the cluster.
+//! The client URLs of the cluster's nodes.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 type Callback = Box<dyn Fn(ClientUrls) + Send + Sync>;
 
-/// `host:port` pairs by which clients reach nodes.
+/// The `host:port` addresses at which clients can connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientUrls {
     pub tcp: Vec<String>,
@@ -15,7 +15,7 @@ pub struct ClientUrls {
 }
 
 impl ClientUrls {
-    /// Adds those that are not there yet.
+    /// Appends the URLs of `other`, skipping duplicates.
     fn add(&mut self, other: Self) {
         add(&mut self.tcp, other.tcp);
         add(&mut self.websocket, other.websocket);
@@ -30,7 +30,7 @@ fn add(all: &mut Vec<String>, more: Vec<String>) {
     }
 }
 
-/// This node's own, and who is told of changes.
+/// This node's URLs, and the callback for changes to the cluster's.
 #[derive(Default)]
 pub(crate) struct Urls {
     own: watch::Sender<Arc<ClientUrls>>,
@@ -48,12 +48,12 @@ impl Urls {
         self.own.send_replace(Arc::new(urls));
     }
 
-    /// This node's own, now and whenever they change.
+    /// Subscribes to this node's URLs.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ClientUrls>> {
         self.own.subscribe()
     }
 
-    /// This node's own, then those of `peers`, none twice.
+    /// Returns this node's URLs followed by those of `peers`, without duplicates.
     pub(crate) fn all(&self, peers: impl Iterator<Item = ClientUrls>) -> ClientUrls {
         let mut all = ClientUrls::clone(&self.own.borrow());
         peers.for_each(|urls| all.add(urls));
@@ -64,7 +64,8 @@ impl Urls {
         self.told.lock().callback = Some(callback);
     }
 
-    /// Tells of a change, if there is one; what all are is asked for when it is this caller's turn.
+    /// Runs the callback if the URLs have changed. `all` is evaluated under the lock, so that notifications are never out of
+    /// order.
     pub(crate) fn tell(&self, all: impl FnOnce() -> ClientUrls) {
         let mut told = self.told.lock();
         let all = all();

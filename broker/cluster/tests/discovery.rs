@@ -1,4 +1,4 @@
-//! Nodes that listen on all addresses find each other, whatever their hosts are called.
+//! Nodes that listen on a wildcard address find each other even if their host names do not resolve.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -10,7 +10,7 @@ use common::{Member, linked, until};
 use mainstem_cluster::Discovery;
 use mainstem_transport::Hello;
 
-/// Starts a node that asks these addresses, and has a name that nobody can resolve.
+/// Starts a node that probes these addresses and advertises an unresolvable host name.
 fn start(id: u64, list: &[String]) -> Member {
     let member = Member::start(id, TcpListener::bind("0.0.0.0:0").unwrap());
     let own = Hello {
@@ -44,7 +44,7 @@ async fn nodes_are_reached_where_they_answered_or_came_from() {
     let members = [first, start(2, &list), start(3, &list)];
     until(|| members.iter().all(|member| member.cluster.snapshot().len() == 2)).await;
     linked(&members).await;
-    // Each keeps the address that it came to know.
+    // Each node keeps the address through which it discovered the peer.
     assert_eq!(members[1].peer(1).address, list[0]);
     for id in [2, 3] {
         let port = members[id as usize - 1].address.port();

@@ -1,4 +1,4 @@
-//! Nodes in one process over real sockets: what their clients get.
+//! Message delivery between linked nodes in one process, over real sockets.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -88,7 +88,7 @@ async fn nobody_is_told_across_nodes() {
     let mut asker = nodes[0].client(0);
     asker.publish("nobody", "r", "x", 1);
     asker.told(1).await;
-    // The end of a subscription and a request cross: held, the worker ends it when the request is there.
+    // Race an unsubscribe with a request: the blocked worker has both queued when it resumes.
     let service = nodes[1].subscriber(1, "service", None);
     nodes[0].wants("service", true).await;
     let held = nodes[1].hold(1);
@@ -157,19 +157,19 @@ async fn large_interest_and_large_messages_arrive() {
     let mut subscriber = nodes[1].subscriber(1, "large", None);
     join(&nodes).await;
     until(|| nodes[0].peer(2).traffic.wanted == 20_001).await;
-    // As deep as a filter may be.
+    // Subscribe with the maximum number of tokens.
     let deep = vec!["a"; 2048].join(".");
     let mut below = nodes[1].subscriber(0, &deep, None);
     until(|| nodes[0].peer(2).traffic.wanted == 20_002).await;
     let publisher = nodes[0].client(0);
     publisher.publish(&deep, "", "x", 1);
     below.received(2).await;
-    // Told anew, it is found by the walk through all.
+    // A resync traverses all interest, and must include the deep filter.
     nodes[1].cluster.set_peers(BTreeMap::new());
     join(&nodes).await;
     until(|| nodes[0].peer(2).traffic.wanted == 20_002).await;
     below.unsubscribe_all();
-    // Larger than the window, and than what may wait for a peer.
+    // Send a message larger than both the window and the peer's queue limit.
     publisher.publish("large", "", "x", 1);
     subscriber.received(2).await;
     let since = nodes[0].peer(2).since;
@@ -219,7 +219,7 @@ async fn interest_that_is_told_anew_is_never_missing() {
     let publisher = nodes[0].client(0);
     let held = nodes[1].hold(0);
     let body = "x".repeat(1000);
-    // What is on its way fills the window, and what waits the queue; then changes of interest have no room.
+    // Fill the window and then the queue, so that the interest changes overflow it and force a resync.
     (0..100).for_each(|_| publisher.publish("a", "", &body, 64));
     gone.unsubscribe_all();
     let many = nodes[0].client(1);
@@ -253,7 +253,7 @@ async fn what_changed_while_nothing_arrived_is_known_afterwards() {
     }
     old.unsubscribe_all();
     nodes[1].subscriber(0, "new", None);
-    // The streams stay, and nothing comes.
+    // The streams stay connected but carry nothing, so the link times out.
     nodes[0].wants("old", false).await;
     assert!(!nodes[0].cluster.is_linked(2));
     nodes
@@ -287,7 +287,7 @@ async fn urls_of_all_linked_nodes_are_given_out() {
     changed.wait_for(|all| *all == own).await.unwrap();
 }
 
-/// Keeps whoever asks waiting.
+/// A handler that never responds.
 #[derive(Default)]
 struct Silent(Mutex<Vec<Answer>>);
 
@@ -299,7 +299,7 @@ impl Handler for Silent {
     }
 }
 
-/// Two nodes that let little wait.
+/// Starts two nodes with a 1 MiB window and peer queue.
 fn tight() -> Vec<Member> {
     let limits = CoreLimits {
         peer_queue_bytes: 1 << 20,
@@ -315,7 +315,7 @@ fn tight() -> Vec<Member> {
     nodes.collect()
 }
 
-/// Keeps what it takes: node, connection, channel and body.
+/// Records the source node, connection, channel and body of each forwarded message.
 #[derive(Default)]
 struct Keeper(Mutex<Vec<Kept>>);
 
@@ -389,7 +389,7 @@ async fn bad_bytes_are_refused_until_the_link_opens_anew() {
     until(|| stranger.is_connected(1, Service::Live)).await;
     let ask = |request: &'static [u8]| stranger.call(1, Service::Live, Bytes::from_static(request), LONG);
     let open = || ask(b"\x01\x01\x00\x01s");
-    // It has a place for the stranger, and does not reach it.
+    // The node has registered the stranger as a peer, but cannot reach it yet.
     while open().await.is_err() {}
     assert_eq!(open().await.unwrap(), &b"\x01\x03"[..]);
     node.transport.set_peers(peers(2, address));
@@ -409,7 +409,7 @@ async fn bad_bytes_are_refused_until_the_link_opens_anew() {
     assert_eq!(ask(b"\x09").await.unwrap(), &b"\x01\x02"[..]);
     assert_eq!(open().await.unwrap(), &b"\x01\x00\x08"[..]);
     assert_eq!(ask(b"\x01\x02\x00").await.unwrap(), &b"\x01\x00"[..]);
-    // Something is missing.
+    // A fence whose count does not match requests a resync.
     assert_eq!(ask(b"\x01\x02\x05").await.unwrap(), &b"\x01\x01"[..]);
     listening.abort();
 }

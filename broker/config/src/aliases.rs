@@ -1,4 +1,4 @@
-//! MockForge's names for our keys. They work in the file, in variables and with `--set`.
+//! MockForge's names for configuration keys, accepted as aliases in the file, in variables and with `--set`.
 
 pub const ALIASES: [(&str, &str); 4] = [
     ("kafka.auto_create_topics", "kafka.auto_create"),

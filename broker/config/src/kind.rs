@@ -1,14 +1,14 @@
-//! What a key's value may look like: reading it from text, saying what is allowed, printing it again.
+//! Value types of configuration keys: parsing, describing the allowed values, and printing.
 
 use mainstem_text::url::redact;
 
 use super::units::{self, BadQuantity};
 use crate::secret;
 
-/// What is wrong with a value that is there, and says nothing.
+/// Error text for a key that is present but empty.
 pub const EMPTY: &str = "the value is empty";
 
-/// A value between the file and the options.
+/// A parsed value, before it is stored in the options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// Not set: the key is optional.
@@ -21,9 +21,9 @@ pub enum Value {
     Texts(Vec<String>),
 }
 
-/// A rule for a text.
+/// Validation rule for a string value.
 pub struct Rule {
-    /// What the text is, such as `a host name or address`.
+    /// Description of valid values, such as `a host name or address`.
     pub allowed: &'static str,
     pub accepts: fn(&str) -> bool,
 }
@@ -32,9 +32,9 @@ pub struct Rule {
 pub enum Kind {
     Switch,
     Text(Rule),
-    /// A token or password. Given and empty it is wrong, also where it may be left out.
+    /// A token or password. An empty value is an error, even if the key is optional.
     Secret,
-    /// Several texts: a YAML list, or separated by commas in a flag or variable.
+    /// A list of strings: a YAML list, or comma-separated in a flag or variable.
     Texts(Rule),
     Choice(&'static [&'static str]),
     /// 0 to 65535; 0 asks the system for a free port. `off` disables the listener.
@@ -64,7 +64,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Reads one scalar, or says what is wrong with it (without the allowed values).
+    /// Parses one scalar. The error text does not include the allowed values.
     pub fn read(&self, text: &str) -> Result<Value, String> {
         match self {
             Self::Switch => match text {
@@ -79,7 +79,7 @@ impl Kind {
             },
             Self::Texts(rule) => {
                 let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-                // As templates write it that lack all of its parts.
+                // An empty list is probably a template whose variables are all unset.
                 if parts.clone().next().is_none() {
                     return Err("no value".to_owned());
                 }
@@ -121,7 +121,7 @@ impl Kind {
         }
     }
 
-    /// All that is allowed, in words.
+    /// Describes the allowed values.
     pub fn allowed(&self) -> String {
         match self {
             Self::Switch => "true, false".to_owned(),
@@ -142,7 +142,7 @@ impl Kind {
         }
     }
 
-    /// The value as YAML that reads back to the same.
+    /// Renders the value as YAML that parses back to the same value.
     pub fn print(&self, value: &Value) -> String {
         match (self, value) {
             (_, Value::Unset) => self.unset_word().to_owned(),
@@ -172,7 +172,7 @@ impl Kind {
         text.eq_ignore_ascii_case("off") || (text == "false" && !matches!(self, Self::Switch))
     }
 
-    /// How an optional key of this kind is switched off. Texts could not be told from the word `off`.
+    /// Returns the word that unsets an optional key of this kind. String kinds use `null`, because `off` is a valid string.
     pub fn unset_word(&self) -> &'static str {
         match self {
             Self::Text(_) | Self::Secret | Self::Texts(_) | Self::Choice(_) | Self::ProtocolPort => "null",
@@ -180,7 +180,7 @@ impl Kind {
         }
     }
 
-    /// One word for flags and the reference.
+    /// Returns the type's name, for help text and the reference.
     pub fn noun(&self) -> &'static str {
         match self {
             Self::Switch => "boolean",
@@ -237,7 +237,7 @@ fn explain(why: &BadQuantity, text: &str, noun: &str) -> String {
     }
 }
 
-/// YAML scalar that every parser reads back as this text.
+/// Renders `text` as a YAML scalar, quoted unless every parser reads the plain form back as this string.
 fn quote(text: &str) -> String {
     let plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && text

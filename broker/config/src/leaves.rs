@@ -1,9 +1,9 @@
-//! Every key that has a value, by its dotted path: what flags, variables and the reference go by.
+//! Flattens the key table into leaf keys with dotted paths, for flags, variables and the reference.
 
 use super::kind::{Kind, Value};
 use super::schema::{Content, Entry};
 
-/// One key with a value.
+/// A key that holds a value, as opposed to a section or list.
 pub struct LeafInfo<'a> {
     /// Dotted path; keys of records have `[]` after the name of the list.
     pub path: String,
@@ -12,18 +12,18 @@ pub struct LeafInfo<'a> {
     pub kind: &'static Kind,
     pub unset: Option<&'static str>,
     pub default: &'a Value,
-    /// It stands in a list, where no flag or variable reaches it.
+    /// Whether the key is inside a list of records, where no flag or variable can set it.
     pub in_records: bool,
 }
 
 impl LeafInfo<'_> {
-    /// What happens by default, for a key that is unset by default.
+    /// Describes the default behavior of a key that is unset by default.
     pub fn default_behavior(&self) -> Option<&'static str> {
         self.unset.filter(|_| *self.default == Value::Unset)
     }
 }
 
-/// All keys with a value, in the order of the table.
+/// Returns all leaf keys, in table order.
 pub fn leaves(entries: &[Entry]) -> Vec<LeafInfo<'_>> {
     let mut found = Vec::new();
     collect(entries, "", false, &mut found);

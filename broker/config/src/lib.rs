@@ -48,7 +48,7 @@ pub const FILE_VARIABLE: &str = "MAINSTEM_CONFIG";
 const DEFAULT_DATA_DIR_VARIABLE: &str = "MAINSTEM_DEFAULT_DATA_DIR";
 const VARIABLE_PREFIX: &str = "MAINSTEM_";
 
-/// Everything that says how to run, before it is read.
+/// The configuration sources, before they are loaded.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// YAML file.
@@ -77,11 +77,11 @@ pub struct Setting {
 pub struct Settable {
     /// Dotted path.
     pub key: String,
-    /// Flag without dashes, if the key has one of its own.
+    /// The key's dedicated flag, if any, without the leading dashes.
     pub flag: Option<&'static str>,
-    /// One word for the value.
+    /// Name of the value's type, used as its placeholder in help.
     pub noun: &'static str,
-    /// Meaning, what is allowed, default.
+    /// Help text: description, allowed values and default.
     pub help: String,
 }
 
@@ -124,7 +124,7 @@ pub fn with_pool_variables(mut options: Options) -> Result<Options, LoadError> {
 }
 
 impl Sources {
-    /// The variables of this process that concern it.
+    /// Returns this process's `MAINSTEM_*` variables, except `MAINSTEM_CONFIG`.
     pub fn environment() -> Vec<(String, String)> {
         std::env::vars_os()
             .map(|(name, value)| {
@@ -137,10 +137,10 @@ impl Sources {
             .collect()
     }
 
-    /// Reads and checks everything.
+    /// Reads and validates all sources.
     ///
     /// # Errors
-    /// One line a problem; exit code 64 when only flags are to blame, else 78.
+    /// One line per problem. The exit code is 64 if all problems come from flags, and otherwise 78.
     pub fn load(&self) -> Result<Options, LoadError> {
         let mut options = Options {
             config_file: self.file.clone(),
@@ -248,7 +248,7 @@ impl Sources {
     }
 }
 
-/// The whole configuration as commented YAML that loads to the same options.
+/// Renders the effective configuration as commented YAML that loads to the same options.
 pub fn effective_yaml(options: &Options) -> String {
     print::yaml(&schema::entries(table::ROOT, options, &Options::default()))
 }
@@ -258,12 +258,12 @@ pub fn is_within_limits(text: &str) -> bool {
     text.len() <= yaml::MAX_FILE_BYTES && yaml::parse("", text).is_ok()
 }
 
-/// All keys as a table in Markdown.
+/// Renders the reference of all keys as a Markdown table.
 pub fn reference() -> String {
     print::reference(&default_entries())
 }
 
-/// All keys as a page for `man`.
+/// Renders the reference of all keys as a man page.
 pub fn man_page() -> String {
     print::man_page(&default_entries())
 }
@@ -289,7 +289,7 @@ pub fn settables() -> Vec<Settable> {
         .collect()
 }
 
-/// The key that was most likely meant.
+/// Suggests the key that is closest to `typo`.
 pub fn nearest_key(typo: &str) -> Option<String> {
     let keys: Vec<String> = settables().into_iter().map(|settable| settable.key).collect();
     suggest::nearest(typo, keys.iter().map(String::as_str)).map(str::to_owned)
@@ -322,7 +322,7 @@ fn read(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, re
     }
 }
 
-/// Reads one value as if the file held nothing else.
+/// Sets one key from a flag or variable, by reading it as a YAML document with only that key.
 fn set(
     key: &str,
     text: &str,
@@ -354,7 +354,7 @@ fn set(
     }
 }
 
-/// Everybody may connect.
+/// Whether authentication is disabled.
 pub fn is_open(auth: &AuthConfig) -> bool {
     auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none()
 }
@@ -421,7 +421,7 @@ fn close_ports(options: &mut Options, report: &Report) {
     }
 }
 
-/// What follows from the values given.
+/// Normalizes settings that depend on each other, and warns about risky combinations.
 fn settle(options: &mut Options) {
     let kafka = &options.kafka;
     if kafka.tls.is_some()
@@ -438,7 +438,7 @@ fn settle(options: &mut Options) {
     }
 }
 
-/// Variables that Kubernetes sets in every pod for a service called `mainstem`.
+/// Whether `name` is one of the variables that Kubernetes sets in every pod for a service called `mainstem`.
 fn is_service_link(name: &str) -> bool {
     name.contains("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")

@@ -1,6 +1,6 @@
-//! Public nkeys: base32 of a prefix byte, 32 bytes of key and a CRC-16, which is all that a configuration can check.
+//! Validates the format of public nkeys: base32 of a prefix byte, a 32-byte key and a CRC-16.
 
-/// What a key is for, as its first byte says.
+/// The key's type, encoded in its prefix byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Starts with `U`.
@@ -19,7 +19,7 @@ pub fn is_public(text: &str, role: Role) -> bool {
     }
 }
 
-/// Base32 without padding.
+/// Decodes base32 without padding.
 fn decode(text: &str) -> Option<[u8; KEY_BYTES]> {
     if text.len() != KEY_BYTES * 8 / 5 {
         return None;

@@ -1,4 +1,4 @@
-//! The effective configuration as commented YAML, and the reference of all keys.
+//! Renders the effective configuration as commented YAML, and the reference of all keys.
 
 use std::fmt::Write as _;
 
@@ -8,10 +8,10 @@ use super::kind::{Kind, Value};
 use super::leaves::{LeafInfo, env_name, leaves};
 use super::schema::{Content, Entry};
 
-/// Longest comment line.
+/// Maximum width of a comment line.
 const WIDTH: usize = 100;
 
-/// YAML that loads to the same options. Sections that are not there are shown as comments.
+/// Renders YAML that loads to the same options. Absent sections are commented out.
 pub fn yaml(entries: &[Entry]) -> String {
     let mut printer = Printer {
         out: String::new(),
@@ -26,7 +26,7 @@ pub fn yaml(entries: &[Entry]) -> String {
     printer.out.trim_start().to_owned()
 }
 
-/// All keys as a table in Markdown.
+/// Renders all keys as a Markdown table.
 pub fn reference(entries: &[Entry]) -> String {
     let mut out =
         String::from("| Key | Type | Default | Flag and variable | Description |\n|---|---|---|---|---|\n");
@@ -56,12 +56,12 @@ pub fn reference(entries: &[Entry]) -> String {
     out
 }
 
-/// The same as a page of section 5 for `man`.
+/// Renders all keys as a man page in section 5.
 pub fn man_page(entries: &[Entry]) -> String {
     let mut page = Roff::new();
     let version = concat!("mainstem ", env!("CARGO_PKG_VERSION"));
     page.control("TH", ["mainstem.yaml", "5", "", version, ""]);
-    // Names are copied from here, so none is cut at the end of a line.
+    // Disable hyphenation, because readers copy key names from this page.
     page.control("nh", []);
     page.control("ad", ["l"]);
     page.control("SH", ["NAME"]);
@@ -115,7 +115,7 @@ fn default_of(leaf: &LeafInfo<'_>) -> String {
 struct Printer {
     out: String,
     depth: usize,
-    /// Depth at which everything became a comment.
+    /// Depth of the outermost absent section being printed. All lines inside it are commented out.
     commented_from: Option<usize>,
     with_docs: bool,
 }
@@ -153,7 +153,7 @@ impl Printer {
                 let with_docs = self.with_docs;
                 for record in records {
                     self.record(record);
-                    // The first record has explained the keys.
+                    // Document the keys only in the first record.
                     self.with_docs = false;
                 }
                 self.with_docs = with_docs;
@@ -171,7 +171,7 @@ impl Printer {
     fn indented(&mut self, levels: usize, entries: &[Entry]) {
         self.depth += levels;
         for entry in entries {
-            // Without its explanation, a section that is not there is noise.
+            // An absent section is only worth printing together with its documentation.
             if self.with_docs || is_there(entry) {
                 self.entry(entry);
             }

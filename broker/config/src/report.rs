@@ -1,4 +1,4 @@
-//! Where values come from, and what is wrong with them: one line a problem, with its place first.
+//! Records the origin of each value, and collects problems as lines that start with their location.
 
 use std::collections::{HashMap, HashSet};
 
@@ -6,17 +6,17 @@ pub use mainstem_text::{Origin, Problem};
 
 use super::lookalike;
 
-/// Lines that one attempt prints at most; the rest is counted.
+/// Maximum number of problems printed. The rest are only counted.
 const MAX_PROBLEMS: usize = 20;
 
-/// All that reading a configuration found out beside the values.
+/// Problems and value origins collected while a configuration is read.
 #[derive(Debug, Default)]
 pub struct Report {
     problems: Vec<Problem>,
     origins: HashMap<String, Origin>,
     /// Port keys whose last value was `off`.
     off: HashSet<String>,
-    /// Dotted paths of all keys, to find the one that was meant.
+    /// Dotted paths of all keys, for "did you mean" suggestions.
     known_keys: Vec<String>,
 }
 
@@ -28,7 +28,7 @@ impl Report {
         }
     }
 
-    /// Keys of this name, in whatever section.
+    /// Returns the keys with this name in any section.
     pub fn keys_named(&self, name: &str) -> Vec<&str> {
         let is_named = |key: &&String| key.rsplit('.').next() == Some(name);
         self.known_keys
@@ -38,7 +38,7 @@ impl Report {
             .collect()
     }
 
-    /// Notes a problem.
+    /// Records a problem.
     pub fn problem(&mut self, origin: &Origin, key: impl Into<String>, text: impl Into<String>) {
         self.problems.push(Problem {
             origin: origin.clone(),
@@ -47,18 +47,18 @@ impl Report {
         });
     }
 
-    /// Notes a problem of a key whose place is looked up.
+    /// Records a problem at the location where `key` was set.
     pub fn problem_of(&mut self, key: &str, text: impl Into<String>) {
         let origin = self.origin(key);
         self.problem(&origin, key, text);
     }
 
-    /// Notes where a value was given; the last one counts.
+    /// Records where a value was set; the last source wins.
     pub fn given(&mut self, key: &str, origin: &Origin) {
         self.origins.insert(key.to_owned(), origin.clone());
     }
 
-    /// Notes where a section was given; the first one counts, later sources only add to it.
+    /// Records where a section was declared. The first source wins, since later ones only add to it.
     pub fn section_given(&mut self, key: &str, origin: &Origin) {
         self.origins
             .entry(key.to_owned())
@@ -78,17 +78,17 @@ impl Report {
         self.off.contains(key)
     }
 
-    /// Was the key given at all?
+    /// Whether any source set the key.
     pub fn is_given(&self, key: &str) -> bool {
         self.origins.contains_key(key)
     }
 
-    /// Where the key itself was given.
+    /// Returns where the key itself was set.
     pub fn exact_origin(&self, key: &str) -> Origin {
         self.origins.get(key).cloned().unwrap_or(Origin::Default)
     }
 
-    /// Where the key, or the nearest section above it, was given.
+    /// Returns where the key, or else its nearest enclosing section, was set.
     pub fn origin(&self, key: &str) -> Origin {
         let mut key = key;
         loop {
@@ -102,11 +102,11 @@ impl Report {
         }
     }
 
-    /// Says of each problem so far which characters of its line can not be seen, or look like others.
+    /// Appends a hint to each problem whose source line contains invisible or confusable characters.
     pub fn explain(&mut self, file: &str) {
         for problem in &mut self.problems {
             if let Origin::File { line, .. } = problem.origin
-                // Else the value itself is named already.
+                // Skip problems that already name the character.
                 && !problem.text.contains("(U+")
                 && let Some(found) = lookalike::in_line(file, line)
             {
@@ -116,7 +116,6 @@ impl Report {
         }
     }
 
-    /// Problems so far.
     pub fn problem_count(&self) -> usize {
         self.problems.len()
     }
@@ -125,14 +124,14 @@ impl Report {
         self.problems.is_empty()
     }
 
-    /// Are flags the cause of every problem?
+    /// Whether every problem comes from a flag.
     pub fn is_only_flags(&self) -> bool {
         self.problems
             .iter()
             .all(|problem| matches!(problem.origin, Origin::Flag(_)))
     }
 
-    /// One line a problem, in the order of the file, then environment, then flags.
+    /// Returns one line per problem, ordered by source: file, environment, flags.
     pub fn lines(&self) -> Vec<String> {
         let mut problems: Vec<&Problem> = self.problems.iter().collect();
         problems.sort_by(|a, b| a.origin.cmp(&b.origin));

@@ -1,10 +1,10 @@
-//! Certificates for tests of configurations.
+//! Sample certificates for configuration tests.
 
 use std::path::{Path, PathBuf};
 
 use rcgen::{CertifiedKey, KeyPair, generate_simple_self_signed};
 
-/// Writes `cert.pem`, `key.pem` that belongs to it, and `other.pem`, which is the key of nothing.
+/// Writes `cert.pem`, its key `key.pem`, and `other.pem`, a key that matches no certificate.
 pub fn write(folder: &Path) -> [PathBuf; 3] {
     let CertifiedKey { cert, signing_key } = generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let other = KeyPair::generate().unwrap();

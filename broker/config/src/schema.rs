@@ -1,14 +1,14 @@
-//! How a table of keys describes a settings struct: names, documentation, types and where the values live.
+//! Types for describing a settings struct as a table of keys: names, documentation, value types and field accessors.
 //!
-//! A [`Key`] is typed by the struct it belongs to, so the table reads and writes plain fields. [`entries`] turns
-//! a table and its values into untyped [`Entry`]s, which printing, the reference, flags and environment share.
+//! A [`Key`] is generic over the struct that it belongs to, so the table reads and writes plain fields. [`entries`] turns a
+//! table and its values into untyped [`Entry`]s, which printing, the reference, flags and environment variables share.
 
 use super::kind::{EMPTY, Kind, Value};
 use super::report::Report;
 use super::suggest;
 use super::yaml::{Body, Node};
 
-/// One documented key of a section that is kept in a `T`.
+/// A documented key of the settings struct `T`.
 pub struct Key<T: 'static> {
     pub name: &'static str,
     pub doc: &'static str,
@@ -22,50 +22,50 @@ pub enum Shape<T: 'static> {
     Tree(&'static dyn Tree<T>),
 }
 
-/// A key with one value.
+/// A key that holds a value.
 pub struct Leaf<T> {
     pub kind: Kind,
-    /// What it means that the key is not set; `None`: the key always has a value.
+    /// Describes the behavior when the key is unset; `None`: the key always has a value.
     pub unset: Option<&'static str>,
-    /// Without a value more people get in, or may do more.
+    /// Whether the key restricts access, so that an empty value is an error.
     pub guards: bool,
     pub field: Field<T>,
 }
 
-/// Where a value lives.
+/// Accessors for the field that holds a value.
 pub struct Field<T> {
     pub get: fn(&T) -> Value,
     pub set: fn(&mut T, Value),
 }
 
-/// A key with keys below it.
+/// A key with nested keys.
 pub trait Tree<T>: Sync {
     fn read(&self, node: &Node, path: &str, into: &mut T, report: &mut Report);
     fn entry(&self, of: &T, default: &T) -> Content;
 }
 
-/// A section: a mapping kept in a `U`.
+/// A YAML mapping, stored as a `U` inside a `T`.
 pub struct Section<T, U: 'static> {
     pub keys: &'static [Key<U>],
-    /// `None`: the section is not there.
+    /// Returns `None` if the section is absent.
     pub get: fn(&T) -> Option<U>,
     pub put: fn(&mut T, U),
     pub fresh: fn() -> U,
 }
 
-/// A key of a record and what is wrong with it.
+/// The name of a record's invalid key, and the error text.
 pub type WrongKey = (&'static str, String);
 
-/// A list of mappings, each kept in a `U`.
+/// A YAML list of mappings, each stored as a `U`.
 pub struct Records<T, U: 'static> {
     pub keys: &'static [Key<U>],
     pub get: fn(&T) -> Vec<U>,
-    /// Takes one record, or says which of its keys is wrong and why.
+    /// Validates and appends one record.
     pub push: fn(&mut T, U) -> Result<(), WrongKey>,
     pub fresh: fn() -> U,
 }
 
-/// A key with its current and its default value, of whatever type.
+/// A type-erased key with its current and default values.
 pub struct Entry {
     pub name: &'static str,
     pub doc: &'static str,
@@ -80,9 +80,9 @@ pub enum Content {
         value: Value,
         default: Value,
     },
-    /// `present` is false for an optional section that is not there; its entries are defaults then.
+    /// `present` is false for an absent optional section, whose entries then hold the defaults.
     Section { present: bool, entries: Vec<Entry> },
-    /// `sample` shows the keys of a record.
+    /// `sample` is a record of defaults, for documenting the keys.
     Records {
         records: Vec<Vec<Entry>>,
         sample: Vec<Entry>,
@@ -105,7 +105,7 @@ impl<T> Key<T> {
         }
     }
 
-    /// A key that need not be set; `unset` says what that means.
+    /// An optional key. `unset` describes the behavior when it is not set.
     pub const fn optional(
         name: &'static str,
         kind: Kind,
@@ -136,7 +136,7 @@ impl<T> Key<T> {
         }
     }
 
-    /// Given and empty the key is wrong: a template that lacks a value must not open what the key keeps shut.
+    /// Makes an empty value an error, so that an unset template variable cannot lift the restriction that the key imposes.
     pub const fn guards(mut self) -> Self {
         if let Shape::Leaf(leaf) = &mut self.shape {
             leaf.guards = true;
@@ -144,14 +144,14 @@ impl<T> Key<T> {
         self
     }
 
-    /// Lets a flag of its own set the key.
+    /// Gives the key a dedicated command line flag.
     pub const fn flag(mut self, flag: &'static str) -> Self {
         self.flag = Some(flag);
         self
     }
 }
 
-/// Every key with its value in `of` and in `default`.
+/// Returns every key with its value in `current` and in `default`.
 pub fn entries<T>(keys: &'static [Key<T>], of: &T, default: &T) -> Vec<Entry> {
     let content = |shape: &'static Shape<T>| match shape {
         Shape::Tree(tree) => tree.entry(of, default),
@@ -218,7 +218,7 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
 
 impl<T, U> Tree<T> for Section<T, U> {
     fn read(&self, node: &Node, path: &str, into: &mut T, report: &mut Report) {
-        // A `tls:` whose keys are all commented out must not mean clear text. Only a listener can opt out with `null`.
+        // A `tls:` whose keys are all commented out must not mean plaintext. Only a listener can opt out with `null`.
         let is_blank = matches!(&node.body, Body::Scalar { text, .. } if text.is_empty());
         let asks_for_tls = path.ends_with(".tls") && (is_blank || path.starts_with("bridges["));
         if node.is_null() && !asks_for_tls {
@@ -255,7 +255,7 @@ impl<T, U> Tree<T> for Records<T, U> {
             let problems = report.problem_count();
             let mut record = (self.fresh)();
             read_section(self.keys, item, &path, &mut record, report);
-            // A record with a bad key lacks that key: what follows from the gap is no news.
+            // Skip validating a record with an invalid key: it would only report that key as missing.
             if report.problem_count() > problems {
                 continue;
             }
@@ -300,7 +300,7 @@ fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node,
     }
     let wrong_type = |node: &'n Node| (node, format!("{} is not a {}", found(node), leaf.kind.noun()));
     match (&node.body, &leaf.kind) {
-        // What a template leaves of a variable that is not set.
+        // An empty string is what a template produces for an unset variable.
         (Body::Scalar { text, .. }, kind)
             if text.is_empty() && (leaf.guards || matches!(kind, Kind::Secret)) =>
         {
@@ -308,13 +308,13 @@ fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node,
         }
         _ if node.is_null() && leaf.unset.is_some() => Ok(Value::Unset),
         (Body::Scalar { .. }, _) if node.is_null() => Err((node, "no value".to_owned())),
-        // Also in quotes, as templates write it: `off` alone is a switch to YAML 1.1.
+        // Also accept a quoted `off`, which templates write because the plain word is a boolean in YAML 1.1.
         (Body::Scalar { text, .. }, kind)
             if leaf.unset.is_some() && kind.is_off(text) && kind.unset_word() == "off" =>
         {
             Ok(Value::Unset)
         }
-        // In a file a list is written as one; commas are for flags and variables.
+        // A file must use YAML list syntax; comma-separated lists are for flags and variables.
         (Body::Scalar { .. }, Kind::Texts(_)) if node.is_in_file() => Err(wrong_type(node)),
         (Body::Scalar { text, .. }, kind) => kind.read(text).map_err(|wrong| (node, wrong)),
         (Body::List(items), Kind::Texts(rule)) => {

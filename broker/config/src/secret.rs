@@ -17,7 +17,7 @@ pub fn check_hash(stored: &str) -> Result<(), String> {
     }
 }
 
-/// A line for each secret that has more to it than can be seen.
+/// Returns a warning for each configured secret that starts or ends with whitespace or invisible characters.
 pub fn warnings(auth: &AuthConfig) -> Vec<String> {
     let token = auth
         .token

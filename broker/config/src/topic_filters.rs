@@ -1,4 +1,4 @@
-//! Permissions written as MQTT filters. They are valid subjects, but match none of the topics that their author meant.
+//! Detects permissions written as MQTT topic filters. They are valid subjects, but match none of the intended topics.
 
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ fn translate_rules(
     }
 }
 
-/// The rules that look like filters, with their translations, except those that the list already has.
+/// Returns the rules that look like filters, with their translations. Skips a rule if the list already contains its translation.
 fn filters_in(rules: &[String]) -> Vec<(String, Vec<String>)> {
     let found = rules
         .iter()

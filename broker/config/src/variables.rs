@@ -42,7 +42,7 @@ impl<'a> Variables<'a> {
             }
             Body::Scalar { text, .. } => {
                 match self.resolve(text) {
-                    // As if quoted: a variable that holds `null` must not remove a password.
+                    // Treat the value as quoted, so that a variable that holds `null` cannot remove a password.
                     Ok(Some((name, text))) => {
                         node.body = Body::Scalar { text, plain: false };
                         node.origin = Origin::Environment(name);

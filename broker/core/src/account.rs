@@ -1,4 +1,4 @@
-//! Accounts: every subject belongs to one, and nothing crosses from one to another.
+//! Accounts: isolated subject namespaces, between which no message crosses.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::peers::Peers;
 use crate::subject;
 use crate::tap::{self, Source, Tap, TapId, TapInterest};
 
-/// Place of an account in the node's list; never used again for another.
+/// An account's index in the node's list. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AccountId(pub u32);
 
-/// One subject space.
+/// One subject namespace, with its interest, limits and counters.
 pub struct Account {
     pub id: AccountId,
     pub name: String,
@@ -33,20 +33,19 @@ pub struct Account {
     limits: ArcSwap<AccountConfig>,
     connections: AtomicU32,
     subscriptions: AtomicU32,
-    /// Taps that ever were.
+    /// Number of taps ever added, which provides their IDs.
     taps: AtomicU64,
-    /// Who is told of changes of interest.
+    /// Notified of interest changes.
     peers: Arc<Peers>,
 }
 
 impl Account {
-    /// Takes a place for one more connection, if the account has one left.
+    /// Counts a new connection. Returns false if the account is at its limit.
     pub(crate) fn try_connect(&self) -> bool {
         let limit = self.limits.load().max_connections.unwrap_or(u32::MAX);
         try_add(&self.connections, limit)
     }
 
-    /// Gives a connection's place back.
     pub(crate) fn disconnect(&self) {
         self.connections.fetch_sub(1, Ordering::Relaxed);
     }
@@ -60,29 +59,26 @@ impl Account {
             .is_ok()
     }
 
-    /// Takes a place for one more subscription, if the account has one left.
+    /// Counts a new subscription. Returns false if the account is at its limit.
     pub fn try_subscribe(&self) -> bool {
         let limit = self.limits.load().max_subscriptions.unwrap_or(u32::MAX);
         try_add(&self.subscriptions, limit)
     }
 
-    /// Gives a subscription's place back.
     pub fn unsubscribe(&self) {
         self.subscriptions.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Connections now.
     pub fn connections(&self) -> u32 {
         self.connections.load(Ordering::Relaxed)
     }
 
-    /// Subscriptions now.
     pub fn subscriptions(&self) -> u32 {
         self.subscriptions.load(Ordering::Relaxed)
     }
 
-    /// Has `tap` take what is published to the subjects that `filter` matches, from the next run on. `None`: the
-    /// filter cannot match anything.
+    /// Adds a tap that captures messages matching `filter`, starting with the next run. Returns `None` if the filter cannot
+    /// match anything.
     pub fn add_tap(&self, filter: &[u8], tap: Arc<dyn Tap>) -> Option<TapId> {
         if !subject::is_insertable(filter) {
             return None;
@@ -97,15 +93,15 @@ impl Account {
         })
     }
 
-    /// Takes a tap away; a run that is on its way may still reach it.
+    /// Removes a tap. A run that is already in flight may still reach it.
     pub fn remove_tap(&self, id: &TapId) {
         if self.interest.remove_tap(&id.filter, id.number) {
             self.peers.tell(self.id, &id.filter, None);
         }
     }
 
-    /// Has the taps of a run's subject take it, and nobody else: it was published at a node that has none of them. Those that are
-    /// [shared](Tap::is_shared) have it already. `false`: there is none.
+    /// Delivers a run to the matching taps only, on behalf of a node that has no such taps. [Shared](Tap::is_shared) taps
+    /// already got it there, and are skipped. Returns whether any tap will respond.
     pub fn give_to_taps(&self, source: Source, run: &Run<'_>) -> bool {
         let mut taps = Vec::new();
         self.interest
@@ -115,37 +111,37 @@ impl Account {
         taps.iter().any(|tap| tap.responds(run))
     }
 
-    /// A worker's first plain subscription to `filter` came, or its last one went.
+    /// Records that a worker gained its first plain subscription to `filter`, or lost its last.
     pub(crate) fn set_plain(&self, filter: &[u8], worker: usize, wanted: bool) {
         if self.interest.set_plain(filter, worker, wanted) {
             self.peers.tell(self.id, filter, None);
         }
     }
 
-    /// A worker's first member of a queue group came. Returns the count to keep, set to one.
+    /// Records a worker's first member of a queue group. Returns the worker's member count, initially one.
     pub(crate) fn add_queue(&self, filter: &[u8], name: &Arc<[u8]>, worker: usize) -> Arc<Members> {
         let members = self.interest.add_queue(filter, name, worker);
         self.members_changed(filter, name, &members);
         members
     }
 
-    /// A worker's last member of a queue group went.
+    /// Records that a worker lost its last member of a queue group.
     pub(crate) fn remove_queue(&self, filter: &[u8], name: &[u8], worker: usize, members: &Arc<Members>) {
         self.interest.remove_queue(filter, name, worker);
         self.members_changed(filter, name, members);
     }
 
-    /// A worker's queue group has more members, or fewer.
+    /// Notifies peers that a worker's member count in a queue group has changed.
     pub(crate) fn members_changed(&self, filter: &[u8], name: &[u8], members: &Arc<Members>) {
         self.peers.tell(self.id, filter, Some((name, members)));
     }
 
-    /// Somebody subscribes to the subject, on any worker of any node.
+    /// Whether the subject has a subscriber on any worker of any node.
     pub fn has_interest(&self, subject: &[u8]) -> bool {
         self.interest.has_subscribers(subject)
     }
 
-    /// The same, but for those who subscribe to everything, as people do to see what there is.
+    /// Like [`has_interest`](Self::has_interest), but ignores catch-all subscriptions, such as those used for debugging.
     pub fn has_named_interest(&self, subject: &[u8]) -> bool {
         self.interest.has_named_subscribers(subject)
     }
@@ -163,12 +159,12 @@ impl Account {
         self.interest.has_exact_subscribers(subject)
     }
 
-    /// Subscriptions of one connection, where the account has a limit of its own.
+    /// Returns the account's own limit on subscriptions per connection, if any.
     pub fn max_subscriptions_per_connection(&self) -> Option<u32> {
         self.limits.load().max_subscriptions_per_connection
     }
 
-    /// Largest payload in bytes, where the account has a limit of its own.
+    /// Returns the account's own payload limit, if any.
     pub fn max_payload_bytes(&self) -> Option<u32> {
         self.limits.load().max_payload_bytes
     }
@@ -182,7 +178,7 @@ fn try_add(count: &AtomicU32, limit: u32) -> bool {
         .is_ok()
 }
 
-/// All accounts of the node. Reading takes no lock; an account, once there, stays until the process ends.
+/// All accounts of the node. Lookup by ID takes no lock, and accounts are never removed.
 pub struct Accounts {
     list: ArcSwap<Vec<Arc<Account>>>,
     names: Mutex<HashMap<String, AccountId>>,
@@ -206,28 +202,27 @@ impl Accounts {
         accounts
     }
 
-    /// The account with this id.
     pub fn get(&self, id: AccountId) -> Option<Arc<Account>> {
         self.list.load().get(id.0 as usize).cloned()
     }
 
-    /// The account for users without one.
+    /// Returns the default account, for users that have none configured.
     pub fn global(&self) -> Arc<Account> {
         self.get_or_create(GLOBAL_ACCOUNT)
     }
 
-    /// All accounts, in the order they came.
+    /// Returns all accounts in creation order.
     pub fn all(&self) -> Arc<Vec<Arc<Account>>> {
         self.list.load_full()
     }
 
-    /// All accounts, those included that are being created: whoever creates one later sees what the caller did before.
+    /// Like [`all`](Self::all), but serialized with account creation: any account that is not returned is created after the
+    /// caller's earlier writes are visible.
     pub(crate) fn all_settled(&self) -> Arc<Vec<Arc<Account>>> {
         let _turn = self.names.lock();
         self.all()
     }
 
-    /// The account of this name.
     pub fn get_or_create(&self, name: &str) -> Arc<Account> {
         let mut names = self.names.lock();
         let list = self.list.load();
@@ -257,7 +252,7 @@ impl Accounts {
         account
     }
 
-    /// Creates what is missing and sets the limits of the rest.
+    /// Creates missing accounts and applies the configured limits. Accounts that are no longer configured lose theirs.
     pub fn configure(&self, configs: &[AccountConfig]) {
         let configured: HashSet<&str> = configs.iter().map(|config| &*config.name).collect();
         for account in self

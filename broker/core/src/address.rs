@@ -1,17 +1,18 @@
-//! Names of protocols that part their levels by a slash, as subjects, and back.
+//! Reversible mapping between slash-separated topic names and subjects.
 //!
-//! `a/b` is `a.b`. What may stand in a level and not in a token is written as `%` and two digits: a blank is `%20`, a dot `%2E`;
-//! the other way round a slash in a token is `%2F`. An empty level is `%00`. A percent sign is itself, unless it begins what could
-//! be read as one of these: then it is `%25`. So every legal topic has a subject of its own, and every subject of text a topic.
+//! `a/b` maps to `a.b`. Bytes that are legal in a topic level but not in a subject token are percent-encoded: a space is `%20`
+//! and a dot `%2E`. In the other direction, a slash in a token is `%2F`. An empty level is `%00`. A percent sign is escaped as
+//! `%25` only where it could be read as one of these escapes. So every legal topic has its own subject, and every UTF-8 subject
+//! its own topic.
 
 use crate::subject::{self, SEPARATOR};
 
-/// How a protocol writes the levels of its names.
+/// A protocol's level separator, and the bytes to escape in each direction.
 struct Alphabet {
     separator: u8,
-    /// In levels, not in tokens.
+    /// Legal in a level, but escaped in a subject token.
     not_in_tokens: &'static [u8],
-    /// In tokens, not in levels.
+    /// Legal in a subject token, but escaped in a level.
     not_in_levels: &'static [u8],
 }
 
@@ -25,51 +26,51 @@ const DOTTED: Alphabet = Alphabet {
     not_in_tokens: b" \t\n\x0c\r",
     not_in_levels: b"",
 };
-/// Names without levels: in a token all signs of topics are themselves.
+/// For flat names, in which the special characters of topics need no escaping.
 const NAMES: Alphabet = Alphabet {
     not_in_levels: b"",
     ..TOPICS
 };
-/// Levels that are no tokens, and what they are instead.
+/// Levels that are not valid literal tokens, with the hex digits that encode them.
 const WHOLE: [(&[u8], &[u8]); 3] = [(b"", b"00"), (b"*", b"2A"), (b">", b"3E")];
 
-/// Appends the subject of a topic.
+/// Appends the subject for a topic.
 pub fn to_subject(topic: &[u8], out: &mut Vec<u8>) {
     TOPICS.to_subject(topic, out);
 }
 
-/// Appends the topic of a subject; false: it has none, because it is no text.
+/// Appends the topic for a subject. Returns false if the subject is not UTF-8 or contains NUL.
 pub fn to_topic(subject: &[u8], out: &mut Vec<u8>) -> bool {
     TOPICS.to_name(subject, out)
 }
 
-/// As [`to_subject`], for protocols that part levels by a dot themselves: `a.b` is `a.b`, and only what can't stand in a subject
-/// is written otherwise.
+/// Like [`to_subject`], for protocols whose separator is already a dot: `a.b` stays `a.b`, and only what is illegal in a subject
+/// is escaped.
 pub fn dotted_to_subject(name: &[u8], out: &mut Vec<u8>) {
     DOTTED.to_subject(name, out);
 }
 
-/// As [`to_topic`], for the same protocols.
+/// The inverse of [`dotted_to_subject`]; fails as [`to_topic`] does.
 pub fn subject_to_dotted(subject: &[u8], out: &mut Vec<u8>) -> bool {
     DOTTED.to_name(subject, out)
 }
 
-/// Appends one level of a topic.
+/// Appends the token for one topic level.
 pub fn to_token(level: &[u8], out: &mut Vec<u8>) {
     level_to_token(level, out, &TOPICS);
 }
 
-/// Appends a name of any text as one token, which no other name has.
+/// Appends an arbitrary name as a single token. Different names give different tokens.
 pub fn name_to_token(name: &[u8], out: &mut Vec<u8>) {
     level_to_token(name, out, &NAMES);
 }
 
-/// Appends the name that such a token has; false: it is no text.
+/// The inverse of [`name_to_token`]. Returns false if the result is not UTF-8 or contains NUL.
 pub fn token_to_name(token: &[u8], out: &mut Vec<u8>) -> bool {
     NAMES.to_name(token, out)
 }
 
-/// Appends a name of any text as a part of the name of a stream, which is a token as well.
+/// Appends an arbitrary name, escaped for use in a stream name, which must also be a valid token.
 pub fn to_stream_name(name: &[u8], out: &mut Vec<u8>) {
     out.reserve(name.len());
     for &byte in name {
@@ -126,7 +127,7 @@ fn token_to_level(token: &[u8], out: &mut Vec<u8>, alphabet: &Alphabet) {
     translate(token, out, alphabet.not_in_levels, alphabet.not_in_tokens);
 }
 
-/// Copies `from`, writes what is `forbidden` there as escapes, and what is `foreign` here as itself.
+/// Copies `from`, escaping the bytes in `forbidden` and unescaping those in `foreign`, which were illegal in the source syntax.
 fn translate(from: &[u8], out: &mut Vec<u8>, forbidden: &[u8], foreign: &[u8]) {
     let mut rest = from;
     while let Some(&byte) = rest.first() {
@@ -157,11 +158,11 @@ fn escape(byte: u8, out: &mut Vec<u8>) {
     out.extend([byte >> 4, byte & 15].map(digit));
 }
 
-/// `%`, any number of `25`, and two digits.
+/// An escape sequence: `%`, any number of `25`, and two hex digits.
 struct Escape<'a> {
     digits: &'a [u8],
     byte: u8,
-    /// How often its percent sign is escaped itself.
+    /// Number of times that the percent sign is itself escaped.
     depth: usize,
     len: usize,
 }
@@ -182,7 +183,7 @@ impl<'a> Escape<'a> {
         })
     }
 
-    /// It could be read as a whole level that is no token.
+    /// Whether the digits are one of the encodings in [`RESERVED_LEVELS`].
     fn is_whole(&self) -> bool {
         WHOLE.iter().any(|(_, digits)| *digits == self.digits)
     }

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// What a connection can always buffer.
+/// Bytes that a connection can always buffer without being charged.
 const FREE_BYTES: usize = 64 << 10;
 /// The last quarter of the budget is reserved for connections that hold at most this.
 const MEDIUM_BYTES: usize = 2 << 20;
-/// How long a request can stay incomplete when the budget is exhausted.
+/// Time for which a request may stay incomplete while the budget is exhausted.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(10);
 
@@ -25,7 +25,7 @@ pub struct Budget {
     has_overdraft: AtomicBool,
 }
 
-/// The connection must be closed.
+/// A request timed out while the budget was exhausted. Its connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("request timed out while the node's request memory was exhausted (limits.request_budget)")]
 pub struct Exhausted;
@@ -44,7 +44,7 @@ pub enum NoRoom {
 pub struct Charge {
     budget: Arc<Budget>,
     bytes: usize,
-    /// It proceeds outside the budget.
+    /// This is the one charge that is allowed to exceed the budget, and it is not counted in it.
     is_overdraft: bool,
     deadline: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
@@ -59,7 +59,7 @@ impl Budget {
         })
     }
 
-    /// An empty charge.
+    /// Creates an empty charge.
     pub fn charge(self: &Arc<Self>) -> Charge {
         Charge {
             budget: Arc::clone(self),
@@ -80,7 +80,7 @@ impl Charge {
             return;
         }
         let before = self.counted();
-        // Passing the overdraft on while the rest does not fit would let connections take turns to grow without limit.
+        // Keep the overdraft until the remaining bytes fit. Otherwise connections could take turns to grow without limit.
         let fits = || bytes == 0 || self.budget.used.load(Relaxed) + bytes <= self.budget.limit;
         if bytes < self.bytes && (!self.is_overdraft || fits()) {
             (self.deadline, self.timer) = (None, None);

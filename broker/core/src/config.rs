@@ -1,6 +1,6 @@
-//! What an operator says about accounts, users and limits, already parsed and validated.
+//! Parsed and validated configuration of accounts, users and limits.
 //!
-//! These types carry no protocol and no file format: every configuration grammar is turned into them.
+//! These types are independent of protocols and file formats: every configuration source is converted to them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,25 +8,25 @@ use std::sync::Arc;
 use crate::auth::Role;
 use crate::pools::Pools;
 
-/// Name of the account that users without an account of their own live in (as nats-server's).
+/// The account of users that have none configured, named as in nats-server.
 pub const GLOBAL_ACCOUNT: &str = "$G";
-/// Name of the account that system requests and events live in, unless the operator names another.
+/// The default name of the account for system requests and events.
 pub const SYSTEM_ACCOUNT: &str = "$SYS";
 
 /// Limits of the broker's core. All sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoreLimits {
-    /// Worker threads that own client connections, 48 at most. 0: one for each core. Default 0.
+    /// Worker threads that own client connections, at most 48. The default, 0, means one per core.
     pub workers: usize,
     pub pools: Pools,
-    /// Bytes that may wait to be written to one connection before it is cut. Default 64 MiB, minimum 64 KiB.
+    /// Pending output at which a connection is disconnected as a slow consumer. Default 64 MiB, minimum 64 KiB.
     pub max_pending_bytes: usize,
-    /// Bytes that may wait between two workers before publishers are held back. Default 16 MiB, minimum 1 MiB.
+    /// Size of a worker's inbox at which publishers get backpressure. Default 16 MiB, minimum 1 MiB.
     pub worker_queue_bytes: usize,
-    /// Bytes that may wait for one peer (another node) before publishers are held back, for a short while; at twice as
-    /// many, messages for that peer are dropped. Default 16 MiB, minimum 1 MiB.
+    /// Size of a peer's queue at which publishers are briefly stalled. At twice this size, messages for the peer are dropped.
+    /// Default 16 MiB, minimum 1 MiB.
     pub peer_queue_bytes: usize,
-    /// Distinct subjects whose fan-out a worker remembers. Default 65,536 (about 4 MiB), minimum 64.
+    /// Subjects in each worker's route cache. Default 65,536 (about 4 MiB), minimum 64.
     pub route_cache_entries: usize,
     /// Memory for large requests in flight, over all connections. Default 256 MiB, minimum 1 MiB.
     pub request_budget_bytes: usize,
@@ -46,44 +46,44 @@ impl Default for CoreLimits {
     }
 }
 
-/// Who may connect, as what.
+/// Accounts, users and authentication settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthConfig {
-    /// Accounts beside the global one and the system one.
+    /// Accounts other than the global and system accounts.
     pub accounts: Vec<AccountConfig>,
     /// Users of all accounts. Names (of password users) and public keys (of nkey users) are unique.
     pub users: Vec<UserConfig>,
-    /// File with more users, a line each: there may be very many.
+    /// A file of further users, one per line, for large numbers of them.
     pub users_file: Option<PathBuf>,
-    /// What that file says; names are unique among all users.
+    /// The users loaded from `users_file`. Names are unique across both lists.
     pub listed: Vec<Arc<UserConfig>>,
-    /// Permissions that users of that file share.
+    /// Roles that the users in `users_file` can refer to.
     pub roles: Vec<RoleConfig>,
-    /// One token for everyone (plain, or hashed as a password).
+    /// A token shared by all clients, in plain text or hashed like a password.
     pub token: Option<String>,
     /// Name (or nkey) of the user that a connection without credentials becomes.
     pub no_auth_user: Option<String>,
-    /// Credentials are asked for although there is a `no_auth_user`: some clients show theirs only then.
+    /// Advertises that credentials are required even with a `no_auth_user`, because some clients send theirs only then.
     pub asks_everyone: bool,
-    /// Which account is the system account. Default [`SYSTEM_ACCOUNT`].
+    /// Name of the system account. Default [`SYSTEM_ACCOUNT`].
     pub system_account: Option<String>,
 }
 
-/// One account: a subject space of its own.
+/// An account's name and limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccountConfig {
     pub name: String,
-    /// Connections at most; `None`: no limit.
+    /// `None` means unlimited.
     pub max_connections: Option<u32>,
-    /// Subscriptions at most; `None`: no limit.
+    /// `None` means unlimited.
     pub max_subscriptions: Option<u32>,
-    /// Subscriptions of each NATS connection at most; `None`: the front's own limit.
+    /// Applies to NATS connections. `None` uses the frontend's limit.
     pub max_subscriptions_per_connection: Option<u32>,
-    /// Largest payload in bytes; `None`: the front's own.
+    /// `None` uses the frontend's limit.
     pub max_payload_bytes: Option<u32>,
 }
 
-/// Permissions with a name.
+/// A named set of permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleConfig {
     pub name: String,
@@ -92,7 +92,7 @@ pub struct RoleConfig {
     pub permissions: Option<Arc<Permissions>>,
 }
 
-/// How a user proves to be itself.
+/// A user's authentication method.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credential {
     /// A password in plain text, a bcrypt hash (`$2a$`, `$2b$`, `$2y$`) or a SCRAM credential
@@ -113,7 +113,7 @@ pub struct UserConfig {
     /// Account name; [`GLOBAL_ACCOUNT`] when the user is not in one.
     pub account: String,
     pub permissions: Option<Arc<Permissions>>,
-    /// Kinds of connection the user may use (`STANDARD`, `WEBSOCKET`, ...); `None`: all.
+    /// Connection types that the user may use (`STANDARD`, `WEBSOCKET`, ...); `None` allows all.
     pub allowed_connection_types: Option<Vec<String>>,
     /// Further accounts that the user can select, as an AMQP or STOMP virtual host.
     pub virtual_hosts: Vec<VirtualHost>,
@@ -129,14 +129,14 @@ pub struct VirtualHost {
     pub permissions: Option<Arc<Permissions>>,
 }
 
-/// What a user may publish and subscribe to.
+/// A user's subject permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permissions {
     pub publish: SubjectPermission,
     pub subscribe: SubjectPermission,
     /// Further restricts which queues and exchanges the user can declare, change and delete.
     pub configure: SubjectPermission,
-    /// Lets the user answer requests it was sent, without a publish permission for the reply subject.
+    /// Lets the user respond to requests that it received, without a publish permission for the reply subject.
     pub allow_responses: Option<ResponsePermission>,
 }
 
@@ -151,9 +151,9 @@ pub struct SubjectPermission {
 /// Bounds of `allow_responses`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResponsePermission {
-    /// Answers to one request at most; -1: no limit. Default 1.
+    /// Maximum responses per request; -1 means unlimited. Default 1.
     pub max_messages: i64,
-    /// How long a request may be answered, in milliseconds; -1: for ever. Default 120,000.
+    /// Time allowed for responding, in milliseconds; -1 means unlimited. Default 120,000.
     pub expires_ms: i64,
 }
 

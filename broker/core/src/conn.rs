@@ -1,4 +1,4 @@
-//! One client connection as the core sees it: where its messages wait, and what it may do.
+//! The core's view of a client connection: its pending output, subscriptions and permissions.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -16,58 +16,58 @@ use crate::subject;
 use crate::subscription::{ById, Subscription};
 use crate::tap::Tap;
 
-/// Writes a protocol's delivery frames. One static instance a kind of connection: the core calls it on the hot
-/// path, for a whole run at a time.
+/// Writes a protocol's delivery frames. There is one static instance per kind of connection, which the core calls on the hot
+/// path for a whole run at a time.
 pub trait Encoder: Sync {
-    /// Appends the frames of all messages of the run, for the subscription that the client calls `id`.
+    /// Appends the frames of all messages of the run, for the subscription with the client's ID `id`.
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]);
-    /// Appends what stands before one message's body; returns how many leading bytes of the body to leave out.
+    /// Appends the bytes that precede one message's body. Returns the number of leading body bytes to omit.
     fn head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8]) -> usize;
-    /// What stands after a body.
+    /// Returns the bytes that follow a body.
     fn tail(&self) -> &'static [u8];
-    /// Its clients can read a subject of so many bytes. Asked for those above [`LONG_SUBJECT_BYTES`] only.
+    /// Whether the protocol can carry a subject of this length. Called only for lengths above [`LONG_SUBJECT_BYTES`].
     fn takes_subject(&self, _bytes: usize) -> bool {
         true
     }
 }
 
-/// Subjects up to this go to everybody.
+/// Every protocol can carry subjects up to this length.
 pub const LONG_SUBJECT_BYTES: usize = 256;
 
-/// The front's side of a connection.
+/// Callbacks from the core to the frontend that owns a connection.
 pub trait ConnIo {
-    /// Write what waits in `out` now, as far as the socket takes it.
+    /// Writes as much of `out` as the socket accepts now.
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool);
-    /// The connection is to end for this reason; it is closed for the core already.
+    /// Disconnects the client. The core has already stopped delivering to it.
     fn cut(&self, reason: Cut);
-    /// The subscription that the client calls `id` has ended.
+    /// Reports that the subscription with the client's ID `id` has ended.
     fn unsubscribed(&self, _id: &[u8]) {}
-    /// Nobody was there for a message that this connection published with a reply subject.
+    /// Reports that a request from this connection had no subscribers.
     fn no_responders(&self, subject: &[u8], reply: &[u8]);
-    /// Says what of a run the subscription that the client calls `id` gets; asked where the connection [picks](Conn::set_picks).
-    /// `own`: it published the run itself. Frames that it writes by itself go to `out`.
+    /// Selects the messages of a run that subscription `id` receives. Called only if [selection](Conn::set_selects) is enabled.
+    /// `own` is true if this connection published the run. The frontend may write its own frames to `out`.
     fn pick(&self, _run: &Run<'_>, _id: &[u8], _own: bool, _out: &mut Vec<u8>) -> Picked {
         Picked::All
     }
 }
 
-/// What a connection takes of a run.
+/// The messages of a run that a connection accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Picked {
-    /// All of it, as the encoder writes it.
+    /// The whole run, to be written by the encoder.
     All,
-    /// So many messages, which it has written itself.
+    /// This many messages, whose frames the frontend has written itself.
     Written(usize),
 }
 
-/// Why the core cuts a connection.
+/// The reason why the core disconnects a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
-    /// More than its bound of bytes waits for it.
+    /// Slow consumer: its pending output exceeds the limit.
     PendingBytes { pending_bytes: usize },
 }
 
-/// Messages and bytes of a connection; bytes are headers and payload.
+/// A connection's message and byte counters. Bytes include headers and payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub in_msgs: u64,
@@ -85,25 +85,24 @@ impl Traffic {
     }
 }
 
-/// What holds a publisher back.
+/// The reason why reading from a publisher is paused.
 #[derive(Clone)]
 pub(crate) enum Stall {
-    /// A recipient on this worker is past half its bound.
+    /// A recipient on this worker is above half its pending limit.
     Recipient(Rc<Conn>, Instant),
-    /// Another worker's inbox is past its bound.
+    /// Another worker's inbox is over its limit.
     Worker(usize),
-    /// The queue of the peer at this place is past its bound.
+    /// The queue of the peer in this slot is over its limit.
     Peer(usize, Instant),
-    /// Another worker asked for it.
+    /// Another worker requested the pause for a slow recipient.
     Until(Instant),
-    /// A tap has no room.
     Tap(Arc<dyn Tap>),
 }
 
-/// How long a slow recipient holds a publisher back, at most.
+/// Maximum time for which a slow recipient stalls a publisher.
 pub(crate) const STALL: Duration = Duration::from_millis(10);
 
-/// A connection. All of it belongs to one worker.
+/// A client connection, owned entirely by one worker.
 pub struct Conn {
     id: u64,
     account: Cell<AccountId>,
@@ -111,12 +110,12 @@ pub struct Conn {
     io: Box<dyn ConnIo>,
     pub(crate) out: RefCell<Outbound>,
     pub(crate) subscriptions: RefCell<HashSet<ById, foldhash::fast::RandomState>>,
-    /// Deliver its own messages to it.
+    /// The connection receives its own publishes.
     echo: Cell<bool>,
-    /// It is asked what it takes of each run.
+    /// [`ConnIo::select`] is called for each run.
     picks: Cell<bool>,
     closed: Cell<bool>,
-    /// Waits for the flush at the end of a batch.
+    /// The connection is queued for the flush at the end of the batch.
     pub(crate) dirty: Cell<bool>,
     pub(crate) traffic: Cell<Traffic>,
     user: RefCell<Option<Arc<UserConfig>>>,
@@ -124,17 +123,17 @@ pub struct Conn {
     pub(crate) stall: RefCell<Option<Stall>>,
 }
 
-/// Restrictions of one connection, and what it may do beyond them for a while.
+/// A restricted connection's permissions, and its temporary permissions to respond.
 struct Rights {
     principal: Principal,
     permissions: Arc<Permissions>,
-    /// Reply subjects of requests it was sent (`allow_responses`): answers so far, and since when.
+    /// For `allow_responses`: the reply subject of each request received, with its response count and arrival time.
     replies: HashMap<Box<[u8]>, (i64, Instant), foldhash::fast::RandomState>,
-    /// Last publish decision: publishers repeat themselves.
+    /// Caches the last publish decision, since publishers tend to repeat a subject.
     last_publish: (Vec<u8>, bool),
 }
 
-/// Reply subjects that a connection may owe an answer to, at most; then the expired ones go, and the oldest half.
+/// Maximum reply subjects tracked per connection. At the limit, expired and used ones are evicted, then the oldest half.
 const MAX_OPEN_REPLIES: usize = 8192;
 
 impl Conn {
@@ -157,7 +156,7 @@ impl Conn {
         })
     }
 
-    /// Unique in this process.
+    /// Returns the connection's ID, which is unique in this process.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -192,7 +191,7 @@ impl Conn {
         self.picks.get()
     }
 
-    /// Whether [`ConnIo::pick`] is asked before anything is delivered.
+    /// Sets whether [`ConnIo::select`] is called before each delivery.
     pub fn set_picks(&self, picks: bool) {
         self.picks.set(picks);
     }
@@ -206,7 +205,6 @@ impl Conn {
         self.traffic.get()
     }
 
-    /// Bytes that wait to be written.
     pub fn pending_bytes(&self) -> usize {
         self.out.borrow().pending()
     }
@@ -215,13 +213,13 @@ impl Conn {
         self.subscriptions.borrow().len()
     }
 
-    /// The subscription that the client calls `id`.
+    /// Looks up a subscription by the client's ID for it.
     pub fn subscription(&self, id: &[u8]) -> Option<Rc<Subscription>> {
         let subscriptions = self.subscriptions.borrow();
         subscriptions.get(id).map(|found| Rc::clone(&found.0))
     }
 
-    /// All subscriptions, in no order.
+    /// Returns all subscriptions, in no particular order.
     pub fn all_subscriptions(&self) -> Vec<Rc<Subscription>> {
         self.subscriptions
             .borrow()
@@ -253,7 +251,7 @@ impl Conn {
         self.user.borrow().as_ref().map(|user| user.name.as_str().into())
     }
 
-    /// Its principal, if any permissions apply.
+    /// Returns the connection's principal, if any permissions apply to it.
     pub fn restricted_principal(&self) -> Option<Principal> {
         self.rights
             .borrow()
@@ -269,7 +267,7 @@ impl Conn {
         }
     }
 
-    /// The run's entries without the reply subjects that the user is denied; `None` if there are none.
+    /// Returns the run's entries with denied reply subjects removed, or `None` if none is denied.
     pub(crate) fn without_denied_replies(&self, run: &Run<'_>) -> Option<Vec<Entry>> {
         let rights = self.rights.borrow();
         let principal = &rights.as_ref()?.principal;
@@ -310,7 +308,7 @@ impl Conn {
         })
     }
 
-    /// What it may publish depends on the subject.
+    /// Whether any publish permissions apply to the connection.
     #[inline]
     pub fn restricts_publish(&self) -> bool {
         self.rights
@@ -319,7 +317,7 @@ impl Conn {
             .is_some_and(|rights| rights.permissions.restricts_publish())
     }
 
-    /// Whether it may publish to `subject` now, by its permissions or as a response to a request.
+    /// Whether the connection may publish to `subject` now, by its permissions or as a response to a request.
     pub fn may_publish(&self, subject: &[u8]) -> bool {
         !subject::is_reserved(subject) && self.authorize_publish(subject, 0)
     }
@@ -344,12 +342,12 @@ impl Conn {
         rights.last_publish.1 || rights.use_reply(subject, messages)
     }
 
-    /// Remembers the reply subjects of requests that were just delivered, where the user may answer them.
+    /// Records the reply subjects of requests that were just delivered, for `allow_responses`.
     pub(crate) fn expect_answers(&self, run: &Run<'_>) {
         self.expect_responses(|| run.entries.iter().map(|entry| run.reply(entry)));
     }
 
-    /// The same for stored requests, whose reply subjects the frontend decodes. Calls `replies` only with `allow_responses`.
+    /// Records reply subjects that the frontend decodes from stored requests. Calls `replies` only with `allow_responses`.
     pub fn expect_responses<I: IntoIterator<Item: AsRef<[u8]>>>(&self, replies: impl FnOnce() -> I) {
         let mut rights = self.rights.borrow_mut();
         let Some(rights) = rights.as_deref_mut() else {
@@ -376,7 +374,7 @@ impl Conn {
         self.rights.borrow().is_some()
     }
 
-    /// A message on `subject` must not reach this subscription.
+    /// Whether the permissions forbid delivering a message on `subject` to this subscription.
     pub(crate) fn denies_delivery(&self, subscription: &Subscription, subject: &[u8]) -> bool {
         let rights: Ref<'_, _> = self.rights.borrow();
         rights.as_ref().is_some_and(|rights| {
@@ -392,12 +390,12 @@ impl Conn {
         &*self.io
     }
 
-    /// Drops what waits to be written.
+    /// Discards the pending output.
     pub fn forget_pending(&self) {
         self.out.borrow_mut().clear();
     }
 
-    /// Ends it for the core: nothing is delivered any more.
+    /// Marks the connection as closed, which stops deliveries to it.
     pub(crate) fn close(&self) {
         self.closed.set(true);
         *self.stall.borrow_mut() = None;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 const MAX_NAMES: usize = 1000;
 /// Collects the counts of names beyond the limit.
 const OTHER: &[u8] = b"(other)";
-/// At the limit, a name that has been unused for this long gives up its place.
+/// At the limit, a name that has been unused for this long is evicted.
 const IDLE: Duration = Duration::from_secs(3600);
 const SHARDS: usize = 16;
 
@@ -19,7 +19,7 @@ const SHARDS: usize = 16;
 pub struct Totals {
     pub produced: u64,
     pub consumed: u64,
-    /// Copies that an exchange has passed on.
+    /// Copies that an exchange has routed to queues.
     pub routed: u64,
 }
 

@@ -1,7 +1,7 @@
-//! The hand-over between workers: a lock-free queue with a byte count and one wake-up.
+//! The queue between workers: lock-free, with a byte count and a single waker.
 //!
-//! Any thread sends; one worker receives. The protocol (send then wake; register then look again) is modelled
-//! under loom: `make loom`.
+//! Any thread sends, and one worker receives. The protocol (send then wake; register then check again) is model-checked with
+//! loom: `make loom`.
 
 use std::task::{Context, Poll};
 
@@ -12,7 +12,7 @@ pub struct Inbox<T> {
     queue: Queue<(T, usize)>,
     /// Bytes sent and not yet received.
     bytes: AtomicUsize,
-    /// Items ever sent and ever received.
+    /// Running totals of the items sent and received.
     sent: AtomicUsize,
     received: AtomicUsize,
     waker: AtomicWaker,
@@ -31,8 +31,8 @@ impl<T> Default for Inbox<T> {
 }
 
 impl<T> Inbox<T> {
-    /// Hands `item` over and wakes the receiver. Returns the bytes that now wait: above its bound a sender stops
-    /// reading its sockets (it never waits here).
+    /// Enqueues `item` and wakes the receiver, without blocking. Returns the bytes now queued; above its limit, the sender stops
+    /// reading its sockets.
     pub fn send(&self, item: T, bytes: usize) -> usize {
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         self.sent.fetch_add(1, Ordering::Relaxed);
@@ -41,22 +41,20 @@ impl<T> Inbox<T> {
         waiting
     }
 
-    /// Bytes that wait.
     pub fn waiting_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// How many items were sent so far; see [`Inbox::has_reached`].
+    /// Returns the number of items sent so far, for [`Inbox::has_reached`].
     pub fn mark(&self) -> usize {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// All items that `mark` counted were received.
+    /// Whether all items sent before `mark` was taken have been received.
     pub fn has_reached(&self, mark: usize) -> bool {
         self.received.load(Ordering::Relaxed).wrapping_sub(mark) as isize >= 0
     }
 
-    /// The next item, if there is one.
     pub fn try_recv(&self) -> Option<T> {
         let (item, bytes) = self.queue.pop()?;
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -64,13 +62,12 @@ impl<T> Inbox<T> {
         Some(item)
     }
 
-    /// The next item, or a wake-up when there will be one.
     pub fn poll_recv(&self, cx: &mut Context<'_>) -> Poll<T> {
         if let Some(item) = self.try_recv() {
             return Poll::Ready(item);
         }
         self.waker.register(cx.waker());
-        // An item sent between the look and the registration woke nobody.
+        // Check again: an item sent before the waker was registered caused no wake-up.
         match self.try_recv() {
             Some(item) => Poll::Ready(item),
             None => Poll::Pending,
@@ -119,7 +116,7 @@ mod model {
 
     use super::*;
 
-    /// Involuntary switches of one schedule: what goes wrong goes wrong within a few (CHESS, Musuvathi and Qadeer).
+    /// Preemption bound per schedule. Most concurrency bugs need only a few (CHESS, Musuvathi and Qadeer).
     const PREEMPTIONS: usize = 3;
 
     /// No schedule of two senders and a receiver loses an item or a wake-up.

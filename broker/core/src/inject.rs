@@ -1,8 +1,8 @@
-//! What the broker itself publishes: answers of an API, acknowledgements, deliveries of a consumer.
+//! Messages that the broker itself publishes: API responses, acknowledgements and consumer deliveries.
 //!
-//! An [`Injection`] is filled on any thread and handed to the workers and peers that want it, one wake-up each.
-//! Its subjects are mostly used once (an inbox a request), so they are matched directly: the route cache is for
-//! subjects that come back. Answers that follow each other to one client's `_INBOX.x.*` are matched once.
+//! An [`Injection`] is filled on any thread and sent to the interested workers and peers, with one wake-up each. Its subjects
+//! are mostly single-use inboxes, so they are matched directly and bypass the route cache. Consecutive responses to one client's
+//! `_INBOX.x.*` are matched once.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -22,20 +22,20 @@ use crate::subscription::Subscription;
 use crate::tap::{self, Source, Tap};
 use crate::worker::{LocalAccount, Worker};
 
-/// Messages of the broker for one account. Those with equal routes stay in order, also from one injection to the next
-/// of the same thread.
+/// A batch of the broker's own messages for one account. Messages with the same route stay in order, also across injections from
+/// the same thread.
 pub struct Injection {
     account: Arc<Account>,
     batch: Batch,
     captured: bool,
 }
 
-/// What became of an [`Injection`].
+/// The result of sending an [`Injection`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Injected {
-    /// Messages that somebody is there for, as far as the node-wide interest says.
+    /// Number of messages that have a recipient, according to the node-wide interest.
     pub reached: usize,
-    /// More waits for a worker or peer now than its bound: come again later.
+    /// A worker's or peer's queue is over its limit, so the caller should back off.
     pub full: bool,
 }
 
@@ -48,28 +48,28 @@ impl Injection {
         }
     }
 
-    /// Taps take these messages as well: a stream stores them, an API answers them. Without it they are for subscriptions
-    /// only, so that a delivery does not come back by accident.
+    /// Also passes the messages to taps, so that streams store them and APIs answer them. By default only subscriptions get
+    /// them, so that a delivery is not captured again by accident.
     #[must_use]
     pub fn captured(mut self) -> Self {
         self.captured = true;
         self
     }
 
-    /// Closes `gate` for a while when a recipient has fallen behind.
+    /// Closes `gate` briefly whenever a recipient falls behind.
     #[must_use]
     pub fn gated(mut self, gate: &Arc<Gate>) -> Self {
         self.batch.gate = Some(Arc::clone(gate));
         self
     }
 
-    /// Makes room for so many messages, of which so many bytes are copied.
+    /// Reserves capacity for this many messages and copied bytes.
     pub fn reserve(&mut self, messages: usize, bytes: usize) {
         self.batch.reserve(messages, bytes);
     }
 
-    /// Adds a message: it goes to the subscriptions that match `route`, which see `subject`. `headers` is a header block
-    /// with its blank line; empty: none. An empty `reply`: none.
+    /// Adds a message for the subscriptions that match `route`, which see it under `subject`. `headers` is a header block
+    /// including its blank line. `headers` and `reply` may be empty.
     pub fn push(&mut self, route: &[u8], subject: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
         let message = Message {
             route,
@@ -81,8 +81,7 @@ impl Injection {
         self.batch.add(self.account.id, &message);
     }
 
-    /// The same for headers and payload in one block, of which the first `header_len` bytes are headers: the block is
-    /// kept, not copied.
+    /// Like [`push`](Self::push), but references `body` instead of copying it. Its first `header_len` bytes are the headers.
     pub fn push_shared(
         &mut self,
         route: &[u8],
@@ -105,14 +104,14 @@ impl Injection {
         self.batch.is_empty()
     }
 
-    /// Bytes that it holds, about.
+    /// Returns the approximate memory used.
     pub fn size_bytes(&self) -> usize {
         self.batch.size_bytes()
     }
 }
 
 impl Node {
-    /// Hands an injection to the workers and peers whose subscriptions want its messages.
+    /// Sends an injection to the workers and peers with matching subscriptions.
     pub fn inject(&self, injection: Injection) -> Injected {
         let Injection {
             account,
@@ -141,13 +140,13 @@ impl Node {
         injected
     }
 
-    /// More waits for some worker or peer than its bound: whoever injects much waits a while.
+    /// Whether any worker's or peer's queue is over its limit, so that bulk senders should back off.
     pub fn is_full(&self) -> bool {
         let is_full = |worker| self.waiting_bytes(worker) > self.limits.worker_queue_bytes;
         (0..self.worker_count()).any(is_full) || self.peers.is_any_full()
     }
 
-    /// Sends a batch to each of `places`; says whether more than its bound waits for one of them now.
+    /// Sends a batch to each destination. Returns whether any of their queues is now over its limit.
     pub(crate) fn send_batch(&self, batch: Batch, places: Places) -> bool {
         let bytes = batch.size_bytes();
         let batch = Arc::new(batch);
@@ -155,18 +154,19 @@ impl Node {
     }
 }
 
-/// Where a run goes.
+/// The destinations of one run.
 #[derive(Clone, Copy)]
 struct Targets {
-    /// Those of plain subscriptions.
+    /// Destinations with plain subscriptions; `destinations` adds those chosen for queue groups.
     plain: Places,
     places: Places,
     anybody: bool,
-    /// No queue group and no tap wants it.
+    /// No queue group or tap matches the run.
     is_plain: bool,
 }
 
-/// Where those of the runs end that differ from the first in their last token alone, and whether no filter tells them apart.
+/// Finds the leading runs whose routes differ only in the last token. Returns their end, and whether they are several and all
+/// match the same filters.
 fn siblings(account: &Account, batch: &Batch, runs: Range<usize>) -> (usize, bool) {
     let parent_of = |at: usize| {
         let route = batch.route(&batch.runs[at]);
@@ -179,7 +179,7 @@ fn siblings(account: &Account, batch: &Batch, runs: Range<usize>) -> (usize, boo
     (end, are_alike)
 }
 
-/// Finds the places that a run of the batch is for, gives it to taps, and appends what goes to queue groups.
+/// Resolves the destinations of one run, passes it to taps, and appends a run for each queue group delivery.
 fn address(account: &Account, batch: &mut Batch, at: usize, captured: bool) -> Targets {
     let mut plain = 0;
     let mut queues: Vec<QueueInterest> = Vec::new();
@@ -208,7 +208,7 @@ fn address(account: &Account, batch: &mut Batch, at: usize, captured: bool) -> T
     }
 }
 
-/// A queue group that is there at several filters is one group.
+/// Adds a queue group to `queues`, merging groups of the same name that matched through different filters.
 pub(crate) fn join(queues: &mut Vec<QueueInterest>, found: &QueueInterest) {
     match queues.iter_mut().find(|queue| queue.name == found.name) {
         Some(queue) => queue.members.extend_from_slice(&found.members),
@@ -229,12 +229,12 @@ fn send_to_queues(batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Pla
     places
 }
 
-/// A worker with members of the group, each member with the same chance; a peer where no worker has any.
+/// Picks a worker for a queue group, weighted by its members, or a peer if no worker has any.
 fn pick(queue: &QueueInterest) -> Option<usize> {
     pick_worker(queue).or_else(|| pick_among(queue, |place| !is_worker(place)))
 }
 
-/// A worker with members of the group.
+/// Picks a worker for a queue group, weighted by its members.
 pub(crate) fn pick_worker(queue: &QueueInterest) -> Option<usize> {
     pick_among(queue, is_worker)
 }
@@ -254,7 +254,7 @@ fn pick_among(queue: &QueueInterest, is_asked: impl Fn(usize) -> bool) -> Option
     asked().map(|(place, _)| *place).next()
 }
 
-/// splitmix64: an even spread over queue members.
+/// splitmix64, to spread messages evenly over queue members.
 fn random() -> u64 {
     thread_local! {
         static STATE: Cell<u64> = const { Cell::new(0) };
@@ -266,10 +266,10 @@ fn random() -> u64 {
     (x ^ (x >> 31)) >> 16
 }
 
-/// Tells whoever injects that recipients have fallen behind.
+/// Signals to the sender of injections that a recipient has fallen behind.
 #[derive(Debug, Default)]
 pub struct Gate {
-    /// Nanoseconds since the first use of any gate.
+    /// Nanoseconds since `START`; 0 if the gate was never closed.
     closed_until: AtomicU64,
 }
 
@@ -280,7 +280,7 @@ impl Gate {
         Arc::default()
     }
 
-    /// No recipient has been behind for a while.
+    /// Whether no recipient has been behind recently.
     pub fn is_open(&self) -> bool {
         let closed_until = self.closed_until.load(Ordering::Relaxed);
         closed_until == 0 || now_ns() >= closed_until
@@ -296,7 +296,7 @@ fn now_ns() -> u64 {
     START.elapsed().as_nanos() as u64
 }
 
-/// The subscriptions that the last route matched: most injections have one route.
+/// Caches the subscriptions that matched the last route, since most injections have only one.
 pub(crate) struct Matched<'a> {
     worker: &'a Worker,
     account: AccountId,
@@ -317,7 +317,7 @@ impl<'a> Matched<'a> {
         }
     }
 
-    /// This worker's plain subscriptions that match `route`.
+    /// Returns this worker's plain subscriptions that match `route` and may receive `subject`.
     pub(crate) fn targets(
         &mut self,
         local: &LocalAccount,

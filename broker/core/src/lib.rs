@@ -1,12 +1,11 @@
-//! The hot core: accounts, subjects, interest, fan-out, outbound buffers and limits.
+//! The routing core: accounts, subjects, interest, fan-out, outbound buffers and limits.
 //!
-//! Owns the way of a message from a publishing connection to every subscription that wants it, on any worker of this
-//! node: shared-nothing workers (one thread each), lock-free batches between them, byte bounds everywhere. Another node
-//! is one more place for a batch ([`Peer`]); what carries it there is not known here. The core must never know a
-//! protocol (a front gives it an [`Encoder`] and a [`ConnIo`]), a transport, a disk, or a configuration file.
+//! It carries a message from the publishing connection to every matching subscription on this node. Workers are shared-nothing
+//! threads that exchange batches without locks, and all buffers are bounded. Another node is just one more destination for a
+//! batch ([`Peer`]). The core must not depend on a protocol (frontends supply an [`Encoder`] and a [`ConnIo`]), a transport, the
+//! disk or configuration files.
 //!
-//! On the path of a subject that was seen before there is no lock and no allocation a message
-//! (`tests/no_allocation.rs` counts).
+//! Routing a cached subject takes no lock and no allocation per message; `tests/no_allocation.rs` checks the latter.
 
 pub mod account;
 pub mod address;

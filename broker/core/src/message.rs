@@ -1,4 +1,4 @@
-//! Messages on their way: runs of one subject, and batches of runs between workers and nodes.
+//! Messages in transit: runs of one subject, and batches of runs between workers and nodes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::account::AccountId;
 use crate::inject::Gate;
 use crate::interest::Places;
 
-/// A place in a buffer.
+/// A byte range in a buffer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {
     start: u32,
@@ -25,7 +25,7 @@ impl Span {
         }
     }
 
-    /// Where `part`, a slice of `whole`, stands in it. An empty part may come from anywhere.
+    /// Returns the range of `part` within `whole`. `part` must be a subslice of it, or empty.
     #[inline]
     pub fn of(whole: &[u8], part: &[u8]) -> Self {
         if part.is_empty() {
@@ -56,21 +56,21 @@ impl Span {
 /// One message of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry {
-    /// Reply subject, in the run's `names`; empty: none.
+    /// The reply subject, in the run's `reply_buffer`; empty if there is none.
     pub reply: Span,
     /// Headers and payload, in the run's `buffer`.
     pub body: Span,
-    /// Bytes of the body that are headers.
+    /// Length of the headers at the start of the body.
     pub header_len: u32,
 }
 
-/// Consecutive messages of one subject, as one read of a socket brought them.
+/// Consecutive messages with the same subject, from one socket read.
 #[derive(Clone, Copy)]
 pub struct Run<'a> {
     pub subject: &'a [u8],
-    /// What the bodies point into.
+    /// The buffer that body spans refer to.
     pub buffer: &'a [u8],
-    /// What the reply subjects point into.
+    /// The buffer that reply spans refer to.
     pub names: &'a [u8],
     pub entries: &'a [Entry],
     /// Set when `buffer` is reference-counted: large bodies can then be delivered without a copy.
@@ -83,13 +83,13 @@ impl<'a> Run<'a> {
         &self.buffer[span.range()]
     }
 
-    /// The reply subject of one of its entries; empty: none.
+    /// Returns an entry's reply subject, which is empty if it has none.
     #[inline]
     pub fn reply(&self, entry: &Entry) -> &'a [u8] {
         &self.names[entry.reply.range()]
     }
 
-    /// Headers and payload of one of its entries.
+    /// Returns an entry's headers and payload.
     #[inline]
     pub fn body(&self, entry: &Entry) -> &'a [u8] {
         &self.buffer[entry.body.range()]
@@ -120,84 +120,83 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Bytes of all bodies.
+    /// Returns the total size of all bodies.
     #[inline]
     pub fn body_bytes(&self) -> u64 {
         self.entries.iter().map(|entry| u64::from(entry.body.len)).sum()
     }
 }
 
-/// Runs that are handed to other workers and to peers at once. Immutable once sent.
+/// Runs that are sent to other workers and peers together. Immutable once sent.
 #[derive(Default)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     entries: Vec<Entry>,
     pub(crate) runs: Vec<BatchRun>,
-    /// Closed when a recipient of what the broker itself sent is behind.
+    /// Closed when a recipient of injected messages falls behind.
     pub(crate) gate: Option<Arc<Gate>>,
-    /// Dropped when all have handled the batch.
+    /// Dropped when all destinations have processed the batch.
     pub(crate) receipt: Option<Receipt>,
 }
 
-/// Tells by being dropped that what came with it has been handled.
+/// A guard whose drop signals that its batch has been processed.
 pub(crate) type Receipt = Box<dyn std::any::Any + Send + Sync>;
 
 /// One run of a batch.
 pub(crate) struct BatchRun {
     pub(crate) account: AccountId,
-    /// Places it is for.
     pub(crate) places: Places,
-    /// The queue group it is for; `None`: plain subscriptions.
+    /// The target queue group, or `None` for plain subscriptions.
     queue: Option<Span>,
-    /// Handed on once already because the chosen worker had no member left.
+    /// Already redirected once, because the chosen worker had no member left.
     pub(crate) redirected: bool,
-    /// Nobody else gets it: if nobody there takes it, the publisher is to be told.
+    /// The run has no other recipient, so the publisher gets "no responders" if it is not delivered here.
     pub(crate) sole: bool,
-    /// Who published it: to be told when it goes nowhere, or to be held back. `None`: the broker itself.
+    /// The publisher, for "no responders" and backpressure. `None` for the broker's own messages.
     pub(crate) origin: Option<Origin>,
-    /// It came from a peer, and goes to none.
+    /// The run came from a peer, and must not be forwarded to another.
     pub(crate) from_peer: bool,
-    /// Taps take it as well.
+    /// Taps get the run too.
     pub(crate) tapped: bool,
-    /// What clients see.
+    /// The subject that recipients see.
     subject: Span,
-    /// What decides where it goes: the subject, except for what the broker sends to an inbox.
+    /// The subject used for matching. It differs from `subject` when the broker delivers to an inbox.
     route: Span,
     pub(crate) entries: Range<u32>,
     shared: Option<Bytes>,
 }
 
-/// One message of the broker itself.
+/// One message that the broker itself publishes.
 pub(crate) struct Message<'a> {
-    /// What decides where it goes.
+    /// The subject used for matching.
     pub(crate) route: &'a [u8],
-    /// What clients see.
+    /// The subject that recipients see.
     pub(crate) subject: &'a [u8],
-    /// Empty: none.
+    /// Empty if there is none.
     pub(crate) reply: &'a [u8],
-    /// Bytes of the body that are headers.
+    /// Length of the headers at the start of the body.
     pub(crate) header_len: usize,
     pub(crate) body: Body<'a>,
 }
 
 /// Headers and payload.
 pub(crate) enum Body<'a> {
-    /// To be copied.
+    /// Copied into the batch.
     Parts(&'a [u8], &'a [u8]),
-    /// Stays where it is.
+    /// Referenced without a copy.
     Shared(&'a Bytes),
 }
 
-/// A publisher, named across workers and nodes.
+/// Identifies a publishing connection across workers and nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
-    /// The place of the peer it is connected to; `None`: this node.
+    /// The destination index of the publisher's node, or `None` for this node.
     pub(crate) peer: Option<usize>,
     pub(crate) worker: usize,
     pub(crate) conn: u64,
 }
 
-/// Where a run goes.
+/// The routing fields of a run that is added to a batch; see [`BatchRun`].
 pub(crate) struct Address<'a> {
     pub(crate) account: AccountId,
     pub(crate) places: Places,
@@ -207,11 +206,11 @@ pub(crate) struct Address<'a> {
     pub(crate) origin: Option<Origin>,
     pub(crate) from_peer: bool,
     pub(crate) tapped: bool,
-    /// What decides where it goes, if not the run's subject.
+    /// The subject used for matching, if it is not the run's.
     pub(crate) route: Option<&'a [u8]>,
 }
 
-/// Room that a batch starts with, at most.
+/// Maximum initial capacity of a batch.
 const BATCH_BYTES: usize = 64 << 10;
 
 impl Batch {
@@ -224,7 +223,7 @@ impl Batch {
         self.bytes.reserve(bytes);
     }
 
-    /// Bytes that the batch holds in memory, about.
+    /// Returns the approximate memory used.
     pub(crate) fn size_bytes(&self) -> usize {
         let shared: usize = self
             .runs
@@ -238,7 +237,7 @@ impl Batch {
             + self.runs.len() * size_of::<BatchRun>()
     }
 
-    /// Messages of the runs that are for a place.
+    /// Counts the messages addressed to one destination.
     pub(crate) fn messages_for(&self, place: usize) -> u64 {
         let runs = self.runs.iter().filter(|run| run.places & (1 << place) != 0);
         runs.map(|run| run.entries.len() as u64).sum()
@@ -247,7 +246,7 @@ impl Batch {
     /// Copies a run into the batch; a reference-counted buffer is only referenced.
     pub(crate) fn push(&mut self, address: Address<'_>, run: &Run<'_>) {
         if self.bytes.capacity() == 0 {
-            // Most batches are about what one read brought; growing there step by step would copy it all again.
+            // Most batches end up about the size of one read. Reserving that avoids repeated reallocation.
             self.bytes.reserve(run.buffer.len().min(BATCH_BYTES));
         }
         let queue = address.queue.map(|queue| self.put(queue));
@@ -271,8 +270,8 @@ impl Batch {
         });
     }
 
-    /// Adds a message of the broker itself; [`BatchRun::places`] is still to be set. It joins the last run where that
-    /// is alike.
+    /// Adds one of the broker's own messages, extending the last run if it has the same subject and route. The caller must still
+    /// set [`BatchRun::destinations`].
     pub(crate) fn add(&mut self, account: AccountId, message: &Message<'_>) {
         let reply = self.put_unless_empty(message.reply);
         let (body, shared) = match &message.body {
@@ -322,7 +321,7 @@ impl Batch {
         });
     }
 
-    /// Sends one message of a run to a place for a queue group too.
+    /// Adds a run that also sends one message of run `at` to a queue group on `destination`.
     pub(crate) fn add_queue_run(&mut self, at: usize, entry: u32, queue: &[u8], place: usize) {
         let queue = self.put(queue);
         let of = &self.runs[at];
@@ -382,7 +381,7 @@ impl Batch {
         }
     }
 
-    /// What decides where the run goes.
+    /// Returns the subject used for matching the run.
     pub(crate) fn route<'a>(&'a self, run: &BatchRun) -> &'a [u8] {
         &self.bytes[run.route.range()]
     }

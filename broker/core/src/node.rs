@@ -1,4 +1,4 @@
-//! The node: what all workers share, and the threads they run on.
+//! The node: state shared by all workers, and their threads.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use crate::message::Batch;
 use crate::peers::Peers;
 use crate::worker::Worker;
 
-/// Stack of a worker thread: matching descends one level a token, and a control line has room for 2,000 tokens.
+/// Stack size of a worker thread. Matching recurses once per token, and a control line can hold 2,000 tokens.
 const STACK_BYTES: usize = 4 << 20;
 
-/// Something to do on a worker's thread.
+/// A closure to run on a worker's thread.
 pub(crate) type Call = Box<dyn FnOnce(&Rc<Worker>) + Send>;
 
-/// What other threads ask of a worker.
+/// An item in a worker's inbox.
 pub(crate) enum WorkerMessage {
     Batch(Arc<Batch>),
     Call(Call),
 }
 
-/// Shared by all threads of the process.
+/// The routing state shared by all threads of the process.
 pub struct Node {
     pub accounts: Accounts,
     pub limits: CoreLimits,
@@ -39,7 +39,7 @@ pub struct Node {
     next_conn: AtomicU64,
 }
 
-/// A worker as other threads see it.
+/// The part of a worker that other threads can access.
 #[derive(Default)]
 struct Seat {
     inbox: Inbox<WorkerMessage>,
@@ -47,7 +47,7 @@ struct Seat {
 }
 
 impl Node {
-    /// A node without running workers.
+    /// Creates a node. Its workers do not run until [`start`](Self::start).
     pub fn new(mut limits: CoreLimits) -> Arc<Self> {
         let cores = limits.pools.cores();
         let count = if limits.workers == 0 {
@@ -73,12 +73,12 @@ impl Node {
         self.workers.len()
     }
 
-    /// An id for a new connection, never used before.
+    /// Allocates a unique connection ID.
     pub fn next_conn_id(&self) -> u64 {
         self.next_conn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The worker with the fewest connections. It counts one more from now on, until [`Worker::detach`].
+    /// Picks the worker with the fewest connections, and counts a new one for it until [`Worker::detach`].
     pub fn assign(&self) -> usize {
         let load = |seat: &Seat| seat.connections.load(Ordering::Relaxed);
         let least = self.workers.iter().enumerate().min_by_key(|(_, seat)| load(seat));
@@ -87,12 +87,12 @@ impl Node {
         worker
     }
 
-    /// Gives back a place that [`Node::assign`] took for a connection that never came to be.
+    /// Undoes [`Node::assign`] for a connection that was never attached.
     pub fn release(&self, worker: usize) {
         self.connection_removed(worker);
     }
 
-    /// Connections of all workers.
+    /// Returns the number of connections on all workers.
     pub fn connections(&self) -> usize {
         self.workers
             .iter()
@@ -104,12 +104,12 @@ impl Node {
         self.workers[worker].connections.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Runs `call` on a worker's thread, soon.
+    /// Queues `call` to run on a worker's thread.
     pub fn call(&self, worker: usize, call: impl FnOnce(&Rc<Worker>) + Send + 'static) {
         self.send(worker, WorkerMessage::Call(Box::new(call)), 0);
     }
 
-    /// Asks every worker the same and awaits all answers.
+    /// Runs `query` on every worker, and collects the results.
     pub async fn ask_all<T: Send + 'static>(
         &self,
         question: impl Fn(&Rc<Worker>) -> T + Send + Sync + 'static,
@@ -120,7 +120,7 @@ impl Node {
             let (sender, receiver) = tokio::sync::oneshot::channel();
             let question = Arc::clone(&question);
             self.call(worker, move |worker| {
-                // Whoever asked may have gone away.
+                // The caller may have stopped waiting.
                 let _ = sender.send(question(worker));
             });
             answers.push(receiver);
@@ -138,7 +138,7 @@ impl Node {
         self.workers[worker].inbox.send(message, bytes)
     }
 
-    /// Hands a batch of so many bytes to a place; says whether more than its bound waits there now.
+    /// Sends a batch of size `bytes` to a worker or peer. Returns whether its queue is now over the limit.
     #[inline]
     pub(crate) fn send_to(&self, place: usize, batch: &Arc<Batch>, bytes: usize) -> bool {
         if is_worker(place) {
@@ -153,15 +153,15 @@ impl Node {
         &self.workers[worker].inbox
     }
 
-    /// Bytes that wait for a worker.
+    /// Returns the bytes in a worker's inbox.
     pub fn waiting_bytes(&self, worker: usize) -> usize {
         self.workers[worker].inbox.waiting_bytes()
     }
 
-    /// Starts one thread a worker; `setup` runs first on each. The threads end when `stop` says so.
+    /// Starts one thread per worker, which runs `setup` first and exits when `stop` becomes true.
     ///
     /// # Errors
-    /// The system has no thread or no event queue left.
+    /// A thread or its runtime cannot be created.
     pub fn start(
         self: &Arc<Self>,
         setup: impl Fn(&Rc<Worker>) + Send + Sync + 'static,
@@ -191,8 +191,8 @@ impl Node {
     }
 }
 
-/// A node without one of its workers would hang where nobody sees it; a supervisor starts a dead one again. (A panic in
-/// a connection's own task ends only that connection.)
+/// Aborts the process if a worker thread panics. A node without one of its workers would hang unnoticed, whereas a supervisor
+/// restarts a dead one. A panic in a connection's own task ends only that connection.
 struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
@@ -204,7 +204,7 @@ impl Drop for AbortOnPanic {
     }
 }
 
-/// Messages handled before the worker looks after its sockets again.
+/// Inbox messages handled before the worker yields to poll its sockets.
 const MESSAGES_A_TURN: usize = 16;
 
 async fn run(worker: &Rc<Worker>, mut stop: tokio::sync::watch::Receiver<bool>) {

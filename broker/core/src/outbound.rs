@@ -1,24 +1,24 @@
-//! Bytes that wait to be written to one connection.
+//! A connection's pending output.
 //!
-//! Small messages are copied into a tail buffer; large bodies, and blocks that many connections share, stay
-//! reference-counted [`Bytes`] between them. Writing takes them all as one vectored write.
+//! Small messages are copied into a tail buffer. Large bodies, and blocks shared by many connections, are queued between such
+//! buffers as reference-counted [`Bytes`]. All are sent with one vectored write.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::Bytes;
 
-/// A tail that grew to this size is sealed and a new one begins.
+/// Size at which the tail buffer is sealed and a new one started.
 const TAIL_BYTES: usize = 64 << 10;
-/// Slices of one vectored write.
+/// Maximum slices per vectored write.
 pub const MAX_SLICES: usize = 64;
 
-/// The queue of one connection.
+/// One connection's output queue.
 #[derive(Default)]
 pub struct Outbound {
     sealed: VecDeque<Chunk>,
     tail: Vec<u8>,
-    /// Bytes of the first chunk (the tail when nothing is sealed) that are written.
+    /// Bytes already written from the first chunk, which is the tail if nothing is sealed.
     written: usize,
     pending: usize,
 }
@@ -38,13 +38,13 @@ impl Chunk {
 }
 
 impl Outbound {
-    /// Bytes not written yet.
+    /// Returns the number of bytes not yet written.
     #[inline]
     pub fn pending(&self) -> usize {
         self.pending
     }
 
-    /// Appends whatever `write` appends.
+    /// Lets `write` append to the tail buffer.
     #[inline]
     pub fn append(&mut self, pool: &mut BufferPool, write: impl FnOnce(&mut Vec<u8>)) {
         if self.tail.len() >= TAIL_BYTES {
@@ -58,7 +58,7 @@ impl Outbound {
         self.pending += self.tail.len() - before;
     }
 
-    /// Appends bytes that stay where they are.
+    /// Appends bytes without copying them.
     pub fn append_shared(&mut self, bytes: Bytes) {
         if bytes.is_empty() {
             return;
@@ -72,7 +72,7 @@ impl Outbound {
         if self.tail.is_empty() {
             return;
         }
-        // A few bytes must not hold a large buffer while they wait.
+        // Copy a mostly empty tail, so that a few pending bytes do not pin a large buffer.
         if self.tail.len() * 4 < self.tail.capacity() && !(self.sealed.is_empty() && self.written > 0) {
             self.sealed.push_back(Chunk::Owned(self.tail.as_slice().to_vec()));
             self.tail.clear();
@@ -82,7 +82,7 @@ impl Outbound {
         }
     }
 
-    /// The next bytes to write, as up to [`MAX_SLICES`] slices.
+    /// Fills `slices` with the next bytes to write, and returns the number of slices used.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>; MAX_SLICES]) -> usize {
         let mut skip = self.written;
         let mut count = 0;
@@ -97,13 +97,13 @@ impl Outbound {
         count
     }
 
-    /// The first contiguous bytes to write.
+    /// Returns the first contiguous bytes to write.
     pub fn front(&self) -> &[u8] {
         let chunk = self.sealed.front().map_or(&self.tail[..], Chunk::bytes);
         &chunk[self.written.min(chunk.len())..]
     }
 
-    /// `count` bytes were written.
+    /// Consumes `count` written bytes, returning emptied buffers to the pool.
     pub fn advance(&mut self, count: usize, pool: &mut BufferPool) {
         self.pending -= count;
         self.written += count;
@@ -126,22 +126,21 @@ impl Outbound {
         }
     }
 
-    /// Forgets everything.
+    /// Discards all pending output.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 }
 
-/// Buffers of one worker that wait for their next use, so that idle connections hold none and busy ones find
-/// them warm.
+/// A worker's pool of output buffers. Idle connections hold no buffer, and busy ones get one that is warm in the cache.
 pub struct BufferPool {
     buffers: Vec<Vec<u8>>,
     bytes: usize,
 }
 
-/// Bytes that a pool keeps at most.
+/// Maximum total capacity that a pool retains.
 const POOL_BYTES: usize = 8 << 20;
-/// A buffer larger than this is freed instead.
+/// Larger buffers are freed instead of pooled.
 const KEEP_BYTES: usize = 256 << 10;
 
 impl BufferPool {
@@ -152,7 +151,7 @@ impl BufferPool {
         }
     }
 
-    /// An empty buffer, with room where one was waiting.
+    /// Returns an empty buffer, reusing a pooled one if possible.
     #[inline]
     pub fn take(&mut self) -> Vec<u8> {
         match self.buffers.pop() {
@@ -164,7 +163,7 @@ impl BufferPool {
         }
     }
 
-    /// Gives a buffer back.
+    /// Returns a buffer to the pool.
     #[inline]
     pub fn give(&mut self, mut buffer: Vec<u8>) {
         let capacity = buffer.capacity();

@@ -1,4 +1,4 @@
-//! What a user may do, compiled for fast answers.
+//! A user's permissions, compiled for fast checks.
 
 use crate::config::{Permissions as Config, ResponsePermission};
 use crate::interest::{Trie, Value};
@@ -21,7 +21,7 @@ pub struct Permissions {
 impl Permissions {
     pub fn compile(config: &Config) -> Self {
         let publish = &config.publish;
-        // As nats-server: who may answer may publish nothing else unless it is allowed.
+        // As in nats-server, `allow_responses` without an allow list permits only responses.
         let only_answers = config.allow_responses.is_some() && publish.allow.is_none();
         let allow = if only_answers {
             Some(&[][..])
@@ -50,12 +50,12 @@ impl Permissions {
         }
     }
 
-    /// Publishing is restricted at all.
+    /// Whether any publish rule exists.
     pub fn restricts_publish(&self) -> bool {
         self.publish_allow.is_some() || self.publish_deny.is_some()
     }
 
-    /// The user may publish to `subject` (answers to requests aside).
+    /// Whether the user may publish to `subject`, ignoring `allow_responses`.
     pub fn may_publish(&self, subject: &[u8]) -> bool {
         self.publish_allow
             .as_ref()
@@ -124,7 +124,7 @@ impl Permissions {
                 .is_some_and(|deny| deny.overlaps(filter, Reach::All))
     }
 
-    /// The user may subscribe to `filter`, as a member of `queue` if there is one.
+    /// Whether the user may subscribe to `filter`, optionally in a queue group.
     pub fn may_subscribe(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
         if let Some(allow) = &self.subscribe_allow {
             let found = allow.covering(filter);
@@ -139,12 +139,12 @@ impl Permissions {
         !self.subscription_denied(filter, queue)
     }
 
-    /// A message on `subject` must not reach a subscription of this user, though its filter was allowed.
+    /// Whether a message on `subject` must be withheld from a subscription whose filter was allowed.
     pub fn denies_delivery(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         self.subscription_denied(subject, queue)
     }
 
-    /// Deliveries to this subscription have to be checked one by one: a denied subject may hide behind its filter.
+    /// Whether each delivery to this subscription must be checked, because its filter can match a denied subject.
     pub fn needs_delivery_check(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
         (queue.is_some() || !subject::is_literal(filter))
             && self
@@ -153,7 +153,7 @@ impl Permissions {
                 .any(|deny| subject::collide(deny.as_bytes(), filter) || is_below_queue(filter, deny))
     }
 
-    /// Bounds of `allow_responses`, where the user has it.
+    /// Returns the limits of `allow_responses`, if the user has it.
     pub fn responses(&self) -> Option<ResponsePermission> {
         self.responses
     }
@@ -171,12 +171,12 @@ impl Permissions {
     }
 }
 
-/// Which subjects a filter's leading wildcard matches.
+/// The subjects that a filter's leading wildcard matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// All subjects, as in NATS.
     All,
-    /// Those that do not start with `$`, as in MQTT, AMQP and STOMP.
+    /// Subjects that do not start with `$`, as in MQTT, AMQP and STOMP.
     Topics,
 }
 
@@ -185,7 +185,7 @@ fn is_below_queue(filter: &[u8], rule: &str) -> bool {
     subject::collide(rule.as_bytes(), b"$QUEUE.*") && subject::collide(filter, b"$QUEUE.*.>")
 }
 
-/// The subject and the queue of a permission entry; `None`: it names more than two things, or nothing.
+/// Splits a permission entry into its subject and queue group. Returns `None` unless it has one or two words.
 fn split_queue(entry: &str) -> Option<(&str, Option<&str>)> {
     let mut parts = entry.split_ascii_whitespace();
     let (subject, queue) = (parts.next()?, parts.next());
@@ -198,7 +198,7 @@ fn matches_queue(queue: &[u8], patterns: &[&str]) -> bool {
         .any(|pattern| queue == pattern.as_bytes() || subject::is_subset(queue, pattern.as_bytes()))
 }
 
-/// Nothing matches such a subject.
+/// No rule matches a subject with an empty token.
 fn has_empty_token(subject: &[u8]) -> bool {
     subject::tokens(subject).any(<[u8]>::is_empty)
 }
@@ -221,7 +221,7 @@ impl Value for Entries {
     }
 }
 
-/// What a set says about a subject.
+/// The entries of a set that match a subject: a plain one, and those for queue groups.
 #[derive(Default)]
 struct Lookup<'a> {
     plain: bool,
@@ -287,8 +287,8 @@ impl SubjectSet {
         found
     }
 
-    /// As `lookup`, for a filter: an entry counts only when it covers all that the filter matches. (In the trie a
-    /// `*` would take a `>` for a token, and let `a.*` allow `a.>`.)
+    /// Like `lookup`, for a filter: an entry counts only if it covers everything that the filter matches. The trie would treat
+    /// `>` as a token, so that `a.*` would allow `a.>`.
     fn covering(&self, filter: &[u8]) -> Lookup<'_> {
         if !filter.ends_with(b">") {
             return self.lookup(filter);

@@ -1,6 +1,6 @@
 //! Sizes of the thread pools.
 
-/// Configured sizes. The methods derive those that are 0 from the number of cores.
+/// Configured thread pool sizes. For each that is 0, its method derives a default from the number of cores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pools {
     pub cores: usize,

@@ -13,7 +13,7 @@ use crate::auth::Reach;
 use crate::subscription::Subscription;
 use crate::worker::{LocalAccount, Worker};
 
-/// By the address of their member, which removes its marker when it ends.
+/// Marker subscriptions, keyed by the address of their member, which removes its marker when it ends.
 pub(crate) type Markers = HashMap<*const Subscription, Rc<Subscription>>;
 
 fn marker_subject(group: &[u8], subject: &[u8]) -> Vec<u8> {
@@ -48,7 +48,7 @@ impl Worker {
 }
 
 impl Account {
-    /// The users with subscribe deny rules who receive `subject` in a queue group, on any node.
+    /// Returns the users with subscribe deny rules who receive `subject` in a queue group, on any node.
     pub fn restricted_members(&self, subject: &[u8], group: &[u8]) -> Vec<String> {
         let mut users = Vec::new();
         self.interest.visit(&marker_subject(group, subject), |interest| {

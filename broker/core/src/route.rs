@@ -1,4 +1,4 @@
-//! Where the messages of one subject go, worked out once and remembered while nothing changes.
+//! A subject's route: its recipients, computed once and cached until the interest changes.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::subject;
 use crate::subscription::Subscription;
 use crate::tap::{self, Tap};
 
-/// All targets of a subject, as one worker sees them.
+/// All recipients of a subject, as one worker sees them.
 pub(crate) struct Route {
     stamp: Stamp,
     /// This worker's plain subscriptions.
@@ -19,8 +19,8 @@ pub(crate) struct Route {
     pub(crate) places: Places,
     pub(crate) queues: Vec<QueueRoute>,
     pub(crate) taps: Vec<Arc<dyn Tap>>,
-    /// So many leading tokens decided; all subjects that begin with them and have more go the same way. `None`: the
-    /// whole subject decides.
+    /// The number of leading tokens that determine the route, which then holds for all longer subjects with that prefix. `None`
+    /// if the whole subject matters.
     decisive: Option<usize>,
 }
 
@@ -29,20 +29,20 @@ pub(crate) struct QueueRoute {
     pub(crate) name: Arc<[u8]>,
     /// This worker's members.
     pub(crate) members: Vec<Rc<Subscription>>,
-    /// Other workers with members, and how many.
+    /// Other workers with members, and their counts.
     pub(crate) workers: Vec<(usize, Arc<Members>)>,
-    /// Peers with members, and how many: they are asked when this node has none.
+    /// Peers with members, and their counts. They are used only if no local member takes the message.
     pub(crate) peers: Vec<(usize, Arc<Members>)>,
 }
 
-/// Who takes a message of a queue group.
+/// The queue group member chosen for a message.
 pub(crate) enum Pick {
     Member(usize),
-    /// One of another worker or peer.
+    /// A member on another worker or peer.
     Place(usize),
 }
 
-/// The versions that a route was worked out from.
+/// The interest generations that a route was computed from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     node: (u64, u64),
@@ -60,8 +60,8 @@ impl Stamp {
 }
 
 impl QueueRoute {
-    /// Picks by `random`: each member of this node with the same chance, or, where it has none, each of the peers.
-    /// `None`: no member is left.
+    /// Picks a member of this node uniformly by `random`, or else a peer weighted by its members. Returns `None` if no member is
+    /// left.
     pub(crate) fn pick(&self, random: u64) -> Option<Pick> {
         let local = self.members.len() as u64;
         let total = local + self.workers.iter().map(weight).sum::<u64>();
@@ -73,7 +73,7 @@ impl QueueRoute {
             return Some(Pick::Member(at as usize));
         }
         let place = find(&self.workers, at - local);
-        // Counts moved between the sum and here.
+        // The counts can change between summing and searching.
         place.map(Pick::Place).or((local > 0).then_some(Pick::Member(0)))
     }
 
@@ -83,14 +83,14 @@ impl QueueRoute {
         find(&self.peers, random.checked_rem(total)?).map(Pick::Place)
     }
 
-    /// Another place that may have a member that takes what this worker's did not.
+    /// Returns another worker or peer to try after this worker's members have declined a message.
     pub(crate) fn elsewhere(&self, may_leave_node: bool) -> Option<usize> {
         let peers = self.peers.iter().filter(|_| may_leave_node);
         self.workers.iter().chain(peers).next().map(|(place, _)| *place)
     }
 }
 
-/// The place of the member with this number.
+/// Returns the destination that holds the member with index `at`.
 fn find(places: &[(usize, Arc<Members>)], mut at: u64) -> Option<usize> {
     for place in places {
         let weight = weight(place);
@@ -107,9 +107,8 @@ fn weight((_, members): &(usize, Arc<Members>)) -> u64 {
 }
 
 impl Route {
-    /// Works the route out.
     pub(crate) fn build(worker: usize, account: &Account, local: &LocalInterest, subject: &[u8]) -> Self {
-        // The stamp comes first: a change in between makes the route stale, never wrongly fresh.
+        // Read the generations first, so that a concurrent change makes the route stale rather than wrongly fresh.
         let stamp = Stamp::now(account, local, shard_of(subject));
         let mut route = Self {
             stamp,
@@ -146,14 +145,14 @@ impl Route {
                 route.add_members(worker, queue);
             }
         });
-        // The first token has chosen the shard in any case.
+        // The first token is always significant, since it selects the shard.
         let decisive = decisive.max(matches.decisive).max(1);
         let is_wide = !is_checked && decisive < subject::tokens(subject).count();
         route.decisive = is_wide.then_some(decisive);
         route
     }
 
-    /// Adds the members that other places than `worker` have of a queue group.
+    /// Adds a queue group's members on peers and on workers other than `worker`.
     fn add_members(&mut self, worker: usize, queue: &QueueInterest) {
         let others = queue.members.iter().filter(|(place, _)| *place != worker);
         let (workers, peers): (Vec<_>, Vec<_>) = others.cloned().partition(|(place, _)| is_worker(*place));
@@ -174,7 +173,7 @@ impl Route {
         }
     }
 
-    /// Nothing that it was worked out from has changed.
+    /// Whether the interest that the route was computed from is unchanged.
     #[inline]
     pub(crate) fn is_fresh(&self, account: &Account, local: &LocalInterest, shard: usize) -> bool {
         self.stamp == Stamp::now(account, local, shard)

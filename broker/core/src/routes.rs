@@ -1,8 +1,8 @@
-//! One worker's routes, remembered.
+//! One worker's route cache.
 //!
-//! Two tables: of subjects, and of beginnings of subjects after which nothing decides any more. Many subjects are used
-//! once (acknowledgements, keys, inboxes): they are found by their beginning, and only a subject that comes back takes a
-//! place of its own, where it is found faster.
+//! It has two tables: one by full subject, and one by the prefix that determines a route. Many subjects are used only once
+//! (acknowledgements, keys, inboxes) and are served by prefix. Only a subject that recurs gets its own slot, which is faster to
+//! look up.
 
 use std::rc::Rc;
 
@@ -11,34 +11,34 @@ use crate::interest::{LocalInterest, shard_of};
 use crate::route::Route;
 use crate::subject::{self, SEPARATOR};
 
-/// Tables of fixed size in which a new subject takes the place of another.
+/// Fixed-size tables in which new entries evict old ones.
 pub(crate) struct RouteCache {
-    /// Each subject has four places here: with one, subjects that share it would push each other out all the time.
+    /// Each subject has four candidate slots. With only one, colliding subjects would constantly evict each other.
     slots: Vec<Option<Slot>>,
-    /// For each slot the hash of the subject that was last looked for there in vain.
+    /// For each slot, the tag of the last subject that missed it, to recognize recurring subjects.
     missed: Vec<u32>,
-    /// By the first token.
+    /// Prefix routes, bucketed by the first token.
     beginnings: [Beginnings; BUCKETS],
     hasher: foldhash::fast::RandomState,
-    /// Targets that all remembered routes hold.
+    /// Total targets in all cached routes.
     targets: usize,
-    /// Subjects that found no free place.
+    /// Number of insertions that found no free slot.
     unplaced: usize,
 }
 
 struct Slot {
     account: AccountId,
-    /// A part of the subject's hash: most others are told apart without looking at their text.
+    /// Part of the subject's hash, which rules out most mismatches without comparing text.
     tag: u32,
-    /// The subject, or its beginning with the separator.
+    /// The subject, or its prefix including the trailing separator.
     subject: Box<[u8]>,
     shard: usize,
     route: Rc<Route>,
 }
 
-/// Targets that a cache holds at most (8 bytes each); past it the cache starts anew.
+/// Maximum targets in the cache, at 8 bytes each. Beyond that, the cache is cleared.
 const MAX_TARGETS: usize = 1 << 20;
-/// One of so many subjects that were not seen lately takes the place of another.
+/// One in this many non-recurring subjects evicts an entry if its slots are full.
 const ONE_OF: usize = 8;
 const BUCKETS: usize = 16;
 const WAYS: usize = 8;
@@ -46,7 +46,7 @@ const WAYS: usize = 8;
 #[derive(Default)]
 struct Beginnings {
     slots: [Option<Slot>; WAYS],
-    /// Which one goes next.
+    /// The slot that was filled last; replacement is round-robin.
     next: usize,
 }
 
@@ -63,7 +63,7 @@ impl RouteCache {
         }
     }
 
-    /// The route of `subject`: remembered, or worked out now.
+    /// Returns the route of `subject`, computing it on a miss.
     #[inline]
     pub(crate) fn route(
         &mut self,
@@ -74,7 +74,7 @@ impl RouteCache {
     ) -> Rc<Route> {
         let hash = self.hash(account.id, subject);
         for at in self.places(hash) {
-            // Nothing is at a later place while an earlier one is free.
+            // Candidate slots are filled in order, so an empty one ends the search.
             let Some(slot) = &self.slots[at] else { break };
             if slot.is_of(account.id, tag(hash), subject) && slot.route.is_fresh(account, local, slot.shard) {
                 return Rc::clone(&slot.route);
@@ -83,7 +83,7 @@ impl RouteCache {
         self.search(hash, worker, account, local, subject)
     }
 
-    /// Where a subject may be remembered: two pairs of neighbours.
+    /// Returns a subject's candidate slots: two pairs of neighbours.
     #[inline]
     fn places(&self, hash: u64) -> [usize; 4] {
         let mask = self.slots.len() - 1;
@@ -91,8 +91,8 @@ impl RouteCache {
         [one, one ^ 1, other, other ^ 1]
     }
 
-    /// The first of its places that no other subject has. Where all are taken, one of them goes for a subject that comes back, and
-    /// now and then for another one: two may keep each other from being recognized.
+    /// Picks the first candidate slot that no other subject occupies. If all are taken, a recurring subject evicts one. So does
+    /// an occasional other one, because two subjects that share a `missed` entry can hide each other's recurrence.
     fn place_for(
         &mut self,
         account: AccountId,
@@ -193,7 +193,7 @@ impl Slot {
     }
 }
 
-/// The upper half of a hash: the lower one chooses a place.
+/// Returns the upper half of a hash. The lower half selects the first slot.
 #[inline]
 fn tag(hash: u64) -> u32 {
     (hash >> 32) as u32
@@ -211,7 +211,7 @@ impl Beginnings {
         slot.map(|slot| Rc::clone(&slot.route))
     }
 
-    /// Puts it in the place of one with the same beginning, which is stale, or of the oldest.
+    /// Inserts a route, replacing a stale one with the same prefix or else the oldest. Returns the replaced entry.
     fn put(&mut self, new: Slot) -> Option<Slot> {
         let same = |slot: &Option<Slot>| {
             slot.as_ref()
@@ -225,7 +225,7 @@ impl Beginnings {
     }
 }
 
-/// The first `tokens` tokens with the separator after them.
+/// Returns the first `tokens` tokens, including the separator after them.
 fn beginning(subject: &[u8], tokens: usize) -> &[u8] {
     let mut separators = (0..subject.len()).filter(|&at| subject[at] == SEPARATOR);
     let end = separators
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
     use crate::account::Accounts;
 
-    /// Which workers other than the first want a subject, as far as plain subscriptions go.
+    /// Returns the workers other than worker 0 with a plain subscription to the subject.
     fn wanted(account: &Account, subject: &str) -> u64 {
         let mut workers = 0;
         if subject.split('.').any(str::is_empty) {

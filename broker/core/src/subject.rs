@@ -1,18 +1,16 @@
-//! Subjects and filters: what is valid, and what matches.
+//! Validation and matching of subjects and filters.
 //!
-//! A subject is a list of tokens with dots between them. A filter may hold `*` (one token) and, last, `>`
-//! (one token or more). Bytes are compared as they are.
+//! A subject is a list of dot-separated tokens. A filter may contain `*` (one token) and end with `>` (one or more tokens).
+//! Comparison is bytewise.
 
-/// Separates tokens.
 pub const SEPARATOR: u8 = b'.';
 
-/// The tokens of a subject or filter.
 #[inline]
 pub fn tokens(subject: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     subject.split(|&byte| byte == SEPARATOR)
 }
 
-/// No empty token, no blank or line end, `>` only in the last place.
+/// Whether a filter is [insertable](is_insertable) and free of whitespace.
 pub fn is_valid_filter(filter: &[u8]) -> bool {
     if filter
         .iter()
@@ -23,10 +21,10 @@ pub fn is_valid_filter(filter: &[u8]) -> bool {
     is_insertable(filter)
 }
 
-/// Tokens of a filter at most: a trie descends one call a token.
+/// Maximum tokens per filter, since the trie recurses once per token.
 pub const MAX_TOKENS: usize = 2048;
 
-/// What can stand in a trie: no empty token, `>` only in the last place, [`MAX_TOKENS`] tokens at most.
+/// Whether a filter can be stored in a trie: no empty token, `>` only at the end, and at most [`MAX_TOKENS`] tokens.
 pub fn is_insertable(filter: &[u8]) -> bool {
     let mut after_full_wildcard = false;
     for (index, token) in tokens(filter).enumerate() {
@@ -38,7 +36,7 @@ pub fn is_insertable(filter: &[u8]) -> bool {
     true
 }
 
-/// A valid filter without wildcards.
+/// Whether the subject is a valid filter without wildcards.
 pub fn is_valid_literal(subject: &[u8]) -> bool {
     is_valid_filter(subject) && is_literal(subject)
 }
@@ -75,12 +73,12 @@ pub fn is_reserved(subject: &[u8]) -> bool {
             || collected_topic(subject).is_some())
 }
 
-/// Subjects between servers, which no client publishes to.
+/// Whether the subject is one of nats-server's server-to-server subjects, which no client may publish to.
 pub fn is_between_servers(subject: &[u8]) -> bool {
     subject.starts_with(b"_GR_.") || subject.starts_with(b"$GNR.") || subject.starts_with(b"$NRG.")
 }
 
-/// Reply subjects that only servers make up: they would let a client forge answers and acknowledgements.
+/// Whether only servers may use this reply subject. It would let a client forge responses and acknowledgements.
 pub fn is_reserved_reply(reply: &[u8]) -> bool {
     [&b"_R_."[..], b"$JS.ACK.", b"_GR_."]
         .iter()
@@ -105,12 +103,12 @@ pub fn split_correlated(subject: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&rest[..end], &rest[end + 1..]))
 }
 
-/// No token is a wildcard.
+/// Whether no token is a wildcard.
 pub fn is_literal(subject: &[u8]) -> bool {
     tokens(subject).all(|token| token != b"*" && token != b">")
 }
 
-/// Every subject that `narrow` matches is matched by `wide`.
+/// Whether `wide` matches every subject that `narrow` does.
 pub fn is_subset(narrow: &[u8], wide: &[u8]) -> bool {
     let mut narrow = tokens(narrow);
     for wide in tokens(wide) {
@@ -126,7 +124,7 @@ pub fn is_subset(narrow: &[u8], wide: &[u8]) -> bool {
     narrow.next().is_none()
 }
 
-/// Some subject is matched by both filters.
+/// Whether some subject matches both filters.
 pub fn collide(one: &[u8], other: &[u8]) -> bool {
     let (mut ones, mut others) = (tokens(one), tokens(other));
     loop {

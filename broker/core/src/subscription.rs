@@ -10,20 +10,20 @@ use crate::conn::Conn;
 /// A subscription, owned by its connection's worker.
 pub struct Subscription {
     conn: Rc<Conn>,
-    /// Filter, queue and id in one allocation: with many idle connections they are most of the memory.
+    /// Filter, queue group and ID in one allocation, since they dominate memory use with many idle connections.
     text: Box<[u8]>,
     filter_len: u32,
-    /// Length of the queue name plus one; 0: no queue.
+    /// Length of the queue group's name plus one, or 0 if there is none.
     queue_len: u32,
-    /// Deliveries after which it ends; 0: never.
+    /// Auto-unsubscribe after this many deliveries; 0 means never.
     max: Cell<u64>,
     delivered: Cell<u64>,
-    /// Where the interest's list holds it.
+    /// The subscription's index in its filter's list, for removal in constant time.
     place: Cell<u32>,
     closed: Cell<bool>,
 }
 
-/// A subscription that a set finds by what its client calls it: the id is not kept twice.
+/// Hashes and compares a subscription by its client-assigned ID, so that a set needs no second copy of it as a key.
 pub(crate) struct ById(pub(crate) Rc<Subscription>);
 
 impl Borrow<[u8]> for ById {
@@ -76,18 +76,17 @@ impl Subscription {
         Some(&self.text[self.filter_len as usize..self.filter_len as usize + len])
     }
 
-    /// What the client calls it.
+    /// Returns the client-assigned subscription ID.
     #[inline]
     pub fn id(&self) -> &[u8] {
         &self.text[self.filter_len as usize + (self.queue_len as usize).saturating_sub(1)..]
     }
 
-    /// Messages delivered so far.
     pub fn delivered(&self) -> u64 {
         self.delivered.get()
     }
 
-    /// Messages to deliver in all before it ends; 0: no limit.
+    /// Returns the total deliveries after which the subscription ends; 0 means unlimited.
     pub fn max(&self) -> u64 {
         self.max.get()
     }
@@ -112,7 +111,7 @@ impl Subscription {
         self.closed.set(true);
     }
 
-    /// How many of `offered` messages it still takes; they count as delivered.
+    /// Accepts up to `offered` messages within the delivery limit, and counts them as delivered. Returns their number.
     #[inline]
     pub(crate) fn take(&self, offered: usize) -> usize {
         let taken = match self.max.get() {

@@ -1,4 +1,4 @@
-//! What the hand-over between workers is made of; loom puts its own in the place to try all schedules.
+//! The synchronization primitives of the worker inbox. Under loom they are replaced by its models, to explore all schedules.
 
 #[cfg(not(loom))]
 pub(crate) use {
@@ -10,7 +10,7 @@ pub(crate) use {
 #[cfg(loom)]
 pub(crate) use loom::sync::atomic::{AtomicUsize, Ordering};
 
-/// loom's takes the waker by value.
+/// Adapts loom's `AtomicWaker`, whose `register` takes the waker by value.
 #[cfg(loom)]
 pub(crate) struct AtomicWaker(loom::future::AtomicWaker);
 
@@ -29,7 +29,7 @@ impl AtomicWaker {
     }
 }
 
-/// Stands for the lock-free queue, which is crossbeam's and tested there; the model is about our protocol around it.
+/// Stands in for crossbeam's lock-free queue, which is tested upstream. The model checks only the protocol around it.
 #[cfg(loom)]
 pub(crate) struct Queue<T>(loom::sync::Mutex<std::collections::VecDeque<T>>);
 

@@ -1,39 +1,40 @@
-//! Taps: who takes the messages of a subject besides its subscriptions, such as a stream or an API.
+//! Taps: internal subscribers through which streams and APIs capture messages.
 
 use std::sync::Arc;
 
 use crate::account::AccountId;
 use crate::message::Run;
 
-/// Who published a run.
+/// The publisher of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Source {
     pub account: AccountId,
-    /// The node it was published at; 0: this one.
+    /// The publisher's node, or 0 for this one.
     pub node: u64,
-    /// The connection's worker, at that node; of no meaning where `conn` is 0.
+    /// The connection's worker on that node; meaningless if `conn` is 0.
     pub worker: usize,
-    /// The connection, at that node; 0: the broker itself.
+    /// The connection's ID on that node, or 0 for the broker itself.
     pub conn: u64,
 }
 
-/// Takes the messages of the subjects that its filters match.
+/// An internal subscriber that captures the messages matching its filters.
 pub trait Tap: Send + Sync + 'static {
-    /// Takes a run, on the publisher's thread: it must not block.
+    /// Receives a run on the publisher's thread. Must not block.
     fn take(&self, source: Source, run: &Run<'_>);
 
-    /// What it takes stays with this at first, on the publisher's thread.
+    /// Returns the collector that buffers this tap's messages on the publisher's thread, if any.
     fn collector(&self) -> Option<&Arc<dyn Collector>> {
         None
     }
 
-    /// It takes what is published at other nodes too: its filters are made known to them like subscriptions. What it says
-    /// must never change.
+    /// Whether the tap also captures messages published on other nodes, to which its filters are then propagated like
+    /// subscriptions. The result must never change.
     fn is_shared(&self) -> bool {
         false
     }
 
-    /// What a [`Witness`](crate::Witness) is to call it; `None`: it does nothing where a message is only rehearsed.
+    /// Returns the name under which a [`MessageTracer`](crate::MessageTracer) reports the tap. An unnamed tap does not count as
+    /// a recipient in a dry run.
     fn name(&self) -> Option<&str> {
         None
     }
@@ -43,30 +44,30 @@ pub trait Tap: Send + Sync + 'static {
         true
     }
 
-    /// Whether the broker itself publishes to the reply subjects. Those that the publisher is denied are then removed.
+    /// Whether the broker itself publishes to the reply subjects. If so, those that the publisher is denied are removed first.
     fn sends_replies(&self) -> bool {
         false
     }
 
-    /// It stores what it takes: a publisher that has it stored by itself leaves it out.
+    /// Whether the tap stores messages. A publisher that stores them itself skips such taps.
     fn stores(&self) -> bool {
         false
     }
 
-    /// More should not come now: whoever publishes is not read from until this is false again.
+    /// Whether the tap needs backpressure. Its publishers are not read from until this is false again.
     fn is_full(&self) -> bool {
         false
     }
 }
 
-/// Keeps what taps take until the end of the read batch: what came in together is handed on together.
+/// Buffers the messages that taps capture until the end of the read batch, so that they are submitted together.
 pub trait Collector: Send + Sync + 'static {
-    /// Hands on what was taken on the calling thread. Called before a tap takes something that does not belong to this, and
-    /// before the answers of the batch are written to sockets.
+    /// Submits the messages captured on the calling thread. Called before a tap with another collector gets a message, and
+    /// before the batch's responses are written to sockets.
     fn hand_on(&self);
 }
 
-/// Gives a run to taps outside of a read batch: nothing stays behind.
+/// Passes a run to taps outside a read batch, flushing their collectors at once.
 pub(crate) fn give(taps: &[Arc<dyn Tap>], source: Source, run: &Run<'_>) {
     for tap in taps {
         tap.take(source, run);
@@ -76,21 +77,21 @@ pub(crate) fn give(taps: &[Arc<dyn Tap>], source: Source, run: &Run<'_>) {
     }
 }
 
-/// Names a tap at its filter, to take it away again.
+/// Identifies a registered tap, for removing it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TapId {
     pub(crate) filter: Box<[u8]>,
     pub(crate) number: u64,
 }
 
-/// A tap as the interest keeps it.
+/// A tap's entry in the interest trie.
 #[derive(Clone)]
 pub struct TapInterest {
     pub(crate) number: u64,
     pub(crate) tap: Arc<dyn Tap>,
 }
 
-/// Adds a tap unless it is there: one that matches through several filters takes a message once.
+/// Adds the taps that are not in `taps` yet, so that one matching through several filters gets a message once.
 pub(crate) fn add_once(taps: &mut Vec<Arc<dyn Tap>>, found: &[TapInterest]) {
     for found in found {
         if !taps.iter().any(|have| Arc::ptr_eq(have, &found.tap)) {

@@ -1,5 +1,5 @@
-//! Messages of which somebody wants to know where they go. Each goes its way alone, and a [`Witness`] is told of every
-//! station; a *rehearsal* only tells, and nobody gets it. All of this is slow, and apart from the way of other messages.
+//! Message tracing. A traced message is routed on its own, and a [`MessageTracer`] is notified of each recipient. A dry run only
+//! reports, and delivers nothing. This is a slow path, separate from normal delivery.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,30 +19,30 @@ use crate::subscription::Subscription;
 use crate::tap::Tap;
 use crate::worker::{LocalAccount, Worker};
 
-/// Is told what becomes of one message, on the threads where that happens. It is dropped when all is told.
+/// Receives the routing events of one message, on the threads where they occur. It is dropped after the last.
 pub trait Witness: Send + Sync + 'static {
-    /// Nobody is to get the message.
+    /// Whether the message is only traced, and not delivered.
     fn is_rehearsal(&self) -> bool;
-    /// A subscription gets it, or not.
+    /// Reports a matching subscription, and whether it gets the message.
     fn subscription(&self, subscription: &Subscription, outcome: Result<(), Missed>);
-    /// It is taken besides.
+    /// Reports a matching tap.
     fn tap(&self, tap: &dyn Tap);
-    /// Another node gets it, for its subscriptions or for a queue group. In a rehearsal nothing is sent there.
+    /// Reports that another node gets the message, for its plain subscriptions or a queue group. A dry run sends nothing there.
     fn peer(&self, node: u64, queue: Option<&[u8]>);
 }
 
-/// Why a subscription does not get a message that it matches.
+/// The reason why a matching subscription does not get a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missed {
-    /// It is its connection's own.
+    /// Its connection published the message, and has echo disabled.
     Echo,
-    /// It has ended.
+    /// The subscription has ended.
     Ended,
-    /// It has had as many as it wanted.
+    /// The subscription has reached its delivery limit.
     UsedUp,
 }
 
-/// A message on its way to another worker.
+/// An owned copy of a traced message, for sending to another worker.
 struct Held {
     account: AccountId,
     subject: Box<[u8]>,
@@ -80,19 +80,19 @@ impl Held {
     }
 }
 
-/// A message on its way from this worker.
+/// A traced message that is being published on this worker.
 pub(crate) struct Watched<'a> {
     pub(crate) worker: &'a Worker,
     pub(crate) publisher: &'a Rc<Conn>,
     pub(crate) local: &'a LocalAccount,
-    /// One message.
+    /// Has exactly one message.
     pub(crate) run: &'a Run<'a>,
     pub(crate) witness: &'a Arc<dyn Witness>,
 }
 
 impl Watched<'_> {
     pub(crate) fn publish(&self) {
-        // What was published before comes first.
+        // Send earlier publishes first, to keep them in order.
         self.worker.send_outgoing();
         let route = self.worker.route(self.local, self.run.subject);
         let is_real = !self.witness.is_rehearsal();
@@ -121,7 +121,7 @@ impl Watched<'_> {
             .offer(target, self.run, Some(self.publisher), self.witness)
     }
 
-    /// True: somebody of the group gets it.
+    /// Offers the message to a queue group. Returns whether a member gets it.
     fn offer_to_group(&self, queue: &QueueRoute) -> bool {
         let place = match queue.pick(self.worker.random()) {
             None => return false,
@@ -137,7 +137,7 @@ impl Watched<'_> {
         place.is_some()
     }
 
-    /// To other workers and peers.
+    /// Sends the message to other workers and peers.
     fn send(&self, places: Places, queue: Option<&[u8]>) {
         if places == 0 {
             return;
@@ -169,13 +169,14 @@ impl Watched<'_> {
     }
 }
 
-/// All members of a group, from the `first` on.
+/// Iterates over all members of a group, starting at index `first`.
 fn in_turn(members: &[Rc<Subscription>], first: usize) -> impl Iterator<Item = &Rc<Subscription>> {
     members[first..].iter().chain(&members[..first])
 }
 
 impl Worker {
-    /// True: the subscription gets the message, or would.
+    /// Delivers a traced message to one subscription, and reports the outcome. Returns whether it gets the message, or would in
+    /// a dry run.
     fn offer(
         &self,
         target: &Rc<Subscription>,
@@ -200,7 +201,7 @@ impl Worker {
         outcome.is_ok()
     }
 
-    /// What another worker sent here for its subscriptions, or for a member of a queue group.
+    /// Handles a traced message from another worker, for plain subscriptions or for one member of a queue group.
     fn take_watched(&self, held: &Held, queue: Option<&[u8]>, witness: &Arc<dyn Witness>) {
         let Some(local) = self.account(held.account) else {
             return;
@@ -224,8 +225,8 @@ impl Worker {
 }
 
 impl Node {
-    /// Finds out where a message that was published at another node would go here: to those who subscribe, where `plain`
-    /// says so, and to a member of each of these queue groups.
+    /// Traces a dry run from another node through this one: to plain subscriptions if `plain` is set, and to one member of each
+    /// of `queues`.
     pub fn rehearse(
         &self,
         account: &Account,
@@ -264,7 +265,7 @@ impl Node {
         }
     }
 
-    /// Sends a message to another worker, or tells the witness which other node gets it.
+    /// Sends a traced message to another worker, or reports to the tracer which peer gets it.
     fn show(&self, place: usize, held: &Arc<Held>, queue: Option<&[u8]>, witness: &Arc<dyn Witness>) {
         if !is_worker(place) {
             return witness.peer(self.peers.id_of(place), queue);

@@ -1,4 +1,4 @@
-//! A worker: one thread, its connections, and how a message gets from one of them to all that want it.
+//! A worker: one thread with its connections, their subscriptions and its route cache.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -20,20 +20,20 @@ use crate::subject;
 use crate::subscription::{ById, Subscription};
 use crate::tap::Collector;
 
-/// A worker's own part of an account.
+/// A worker's local state for one account.
 pub(crate) struct LocalAccount {
     pub(crate) account: Arc<Account>,
     pub(crate) interest: RefCell<LocalInterest>,
-    /// Traffic of connections that are gone; the rest is summed when asked for.
+    /// Traffic of closed connections. That of open ones is summed on demand.
     past: Cell<Traffic>,
 }
 
-/// Messages of other workers handled before a connection's turn goes on: its peers wait meanwhile.
+/// Inbox messages handled per connection turn, during which the worker's other connections wait.
 const MESSAGES_A_DRAIN: usize = 4;
-/// Queue groups of one filter on one worker: matching looks at all of them.
+/// Maximum queue groups per filter on one worker, since matching scans all of them.
 const MAX_GROUPS: usize = 1024;
 
-/// What one worker owns. Never leaves its thread.
+/// One worker's state, which never leaves its thread.
 pub struct Worker {
     pub(crate) index: usize,
     pub(crate) node: Arc<Node>,
@@ -45,29 +45,28 @@ pub struct Worker {
     pub(crate) dirty: RefCell<Vec<Rc<Conn>>>,
     /// Runs for other workers and peers, collected until the end of the read batch.
     pub(crate) outgoing: RefCell<Batch>,
-    /// Room for an encoded run that goes to several connections.
+    /// Scratch buffer for an encoded run that goes to several connections.
     pub(crate) image: RefCell<Vec<u8>>,
-    /// Room for the subscriptions that a subject matches.
+    /// Scratch buffer for the subscriptions that match a subject.
     pub(crate) targets: Cell<Vec<Rc<Subscription>>>,
-    /// Room for the entries of a run.
+    /// Scratch buffer for the entries of a run.
     pub(crate) entries: Cell<Vec<Entry>>,
-    /// A recipient that passed half its bound during this batch.
+    /// A recipient that exceeded half its pending limit during this batch.
     pub(crate) behind: RefCell<Option<Rc<Conn>>>,
-    /// Has what taps took last.
+    /// The collector that holds the messages most recently captured by taps.
     collector: RefCell<Option<Arc<dyn Collector>>>,
-    /// What is published now is stored by its publisher.
+    /// The current publisher stores its messages itself, so storing taps are skipped.
     pub(crate) is_stored_apart: Cell<bool>,
     random: Cell<u64>,
 }
 
-/// Why a subscription was not made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscribeError {
     /// The filter cannot match anything.
     BadSubject,
     /// The connection's principal may not subscribe to the filter.
     Forbidden,
-    /// The account has no place for one more.
+    /// The account has reached its subscription limit.
     AccountLimit,
     /// The filter has too many queue groups.
     GroupLimit,
@@ -105,13 +104,12 @@ impl Worker {
         &self.node
     }
 
-    /// Takes a connection in that [`Node::assign`] gave to this worker.
+    /// Attaches a connection that [`Node::assign`] gave to this worker.
     pub fn add(&self, conn: &Rc<Conn>) {
         self.conns.borrow_mut().insert(conn.id(), Rc::clone(conn));
     }
 
-    /// Ends a connection: its subscriptions go, and nothing is delivered to it any more. What waits to be written
-    /// may still be.
+    /// Removes a connection and its subscriptions, and stops deliveries to it. Its pending output can still be written.
     pub fn detach(&self, conn: &Rc<Conn>) {
         if self.conns.borrow_mut().remove(&conn.id()).is_none() {
             return;
@@ -126,7 +124,6 @@ impl Worker {
         }
     }
 
-    /// This worker's connections.
     pub fn conns(&self) -> Vec<Rc<Conn>> {
         self.conns.borrow().values().cloned().collect()
     }
@@ -135,7 +132,7 @@ impl Worker {
         self.conns.borrow().get(&id).cloned()
     }
 
-    /// Traffic of an account on this worker since the start.
+    /// Returns an account's total traffic on this worker since startup.
     pub fn account_traffic(&self, id: AccountId) -> Traffic {
         let mut sum = self.account(id).map(|local| local.past.get()).unwrap_or_default();
         for conn in self.conns.borrow().values().filter(|conn| conn.account() == id) {
@@ -144,7 +141,7 @@ impl Worker {
         sum
     }
 
-    /// The same of all accounts.
+    /// Returns the total traffic of all accounts on this worker since startup.
     pub fn traffic(&self) -> Traffic {
         let mut sum = Traffic::default();
         self.accounts
@@ -173,12 +170,11 @@ impl Worker {
         }
     }
 
-    /// Makes a subscription. It is visible to every worker when this returns, and peers hear of it before anything that
-    /// is published from now on. An id that the connection uses
-    /// already stands for what it stood for.
+    /// Adds a subscription. It is visible to every worker when this returns, and peers learn of it before any later publish. If
+    /// the connection already uses `id`, that subscription is kept unchanged.
     ///
     /// # Errors
-    /// The filter is malformed or forbidden, or the account is full.
+    /// The filter is malformed or forbidden, or a limit is reached.
     pub fn subscribe(
         &self,
         conn: &Rc<Conn>,
@@ -226,7 +222,6 @@ impl Worker {
         Ok(())
     }
 
-    /// Ends a subscription.
     pub fn unsubscribe(&self, subscription: &Rc<Subscription>) {
         let conn = subscription.conn();
         if conn.subscriptions.borrow_mut().remove(subscription.id()) {
@@ -234,7 +229,6 @@ impl Worker {
         }
     }
 
-    /// Ends all subscriptions of a connection.
     #[expect(clippy::mutable_key_type, reason = "hashed by its id, which never changes")]
     pub fn unsubscribe_all(&self, conn: &Rc<Conn>) {
         let subscriptions = std::mem::take(&mut *conn.subscriptions.borrow_mut());
@@ -253,7 +247,7 @@ impl Worker {
         }
     }
 
-    /// This worker's subscriptions that may get a message on `subject`, including all members of queue groups.
+    /// Returns this worker's subscriptions that may get a message on `subject`, including all members of queue groups.
     pub fn subscribers(&self, account: AccountId, subject: &[u8]) -> Vec<Rc<Subscription>> {
         let Some(local) = self.account(account) else {
             return Vec::new();
@@ -263,7 +257,7 @@ impl Worker {
         route.plain.iter().chain(members).cloned().collect()
     }
 
-    /// A plain subscription of `conn` that `subject` reaches.
+    /// Returns a plain subscription of `conn` that matches `subject`.
     pub fn own_subscription(&self, conn: &Rc<Conn>, subject: &[u8]) -> Option<Rc<Subscription>> {
         let local = self.account(conn.account())?;
         let matches = local.interest.borrow().matches(subject);
@@ -273,7 +267,7 @@ impl Worker {
             .find(|subscription| Rc::ptr_eq(subscription.conn(), conn))
     }
 
-    /// Appends bytes that are not a delivery (answers of the protocol) to what waits for a connection.
+    /// Appends protocol responses, as opposed to deliveries, to a connection's pending output.
     pub fn enqueue(&self, conn: &Rc<Conn>, write: impl FnOnce(&mut Vec<u8>)) {
         if !conn.is_closed() {
             conn.out.borrow_mut().append(&mut self.pool.borrow_mut(), write);
@@ -282,7 +276,7 @@ impl Worker {
         }
     }
 
-    /// Cuts a connection for which more waits than may.
+    /// Disconnects a client whose pending output still exceeds the limit after a flush.
     pub(crate) fn cut_beyond_bound(&self, conn: &Rc<Conn>) {
         if conn.pending_bytes() <= self.node.limits.max_pending_bytes {
             return;
@@ -295,7 +289,7 @@ impl Worker {
         }
     }
 
-    /// Writes what waits for one connection, as far as its socket takes it.
+    /// Writes as much of a connection's pending output as its socket accepts.
     pub fn flush(&self, conn: &Rc<Conn>) {
         let mut out = conn.out.borrow_mut();
         if out.pending() > 0 {
@@ -303,7 +297,7 @@ impl Worker {
         }
     }
 
-    /// The end of a read batch: hands on what taps took, and runs to other workers and peers, then writes to this worker's
+    /// Completes a read batch: submits what taps captured, sends runs to other workers and peers, and then flushes this worker's
     /// recipients.
     pub fn finish_batch(&self) {
         self.send_outgoing();
@@ -312,14 +306,14 @@ impl Worker {
             conn.dirty.set(false);
             self.flush(&conn);
         }
-        // Writing may have marked others (a connection that was cut); they are few.
+        // Keep any connections that were marked dirty during the flush, as by a disconnect.
         let mut marked = self.dirty.borrow_mut();
         dirty.append(&mut marked);
         *marked = dirty;
     }
 
-    /// The publisher should not be read from now. Asked again until it says no; a slow recipient or peer holds it back
-    /// for [`STALL`] at most, a full inbox of another worker or a full tap as long as it is full.
+    /// Whether reading from the publisher must pause; poll until it returns false. A slow recipient or peer stalls it for at
+    /// most [`MAX_STALL`], a full worker inbox or tap for as long as it is full.
     pub fn is_stalled(&self, conn: &Conn) -> bool {
         let mut stall = conn.stall.borrow_mut();
         let stalled = match &*stall {
@@ -346,14 +340,14 @@ impl Worker {
             .is_ok_and(|out| out.pending() > self.node.limits.max_pending_bytes / 2)
     }
 
-    /// Forgets what was worked out from permissions or limits that changed.
+    /// Clears the route cache, after permissions or limits have changed.
     pub fn invalidate_routes(&self) {
         *self.routes.borrow_mut() = RouteCache::new(self.node.limits.route_cache_entries);
     }
 
-    /// Handles a little of what other workers sent. A connection calls it before it reads, until all is done that
-    /// was sent before (`mark`: a first call gives `None` and gets one): whatever was published before its next
-    /// command came is then delivered before that command is answered. `None`: done.
+    /// Handles a few inbox messages. Before reading its socket, a connection calls this with `None`, and then with each returned
+    /// mark until the result is `None`. Messages published before its next command are thus delivered before that command's
+    /// response.
     pub fn drain_inbox(self: &Rc<Self>, mark: Option<usize>) -> Option<usize> {
         let inbox = self.node.inbox(self.index);
         let mark = mark.unwrap_or_else(|| inbox.mark());
@@ -369,7 +363,7 @@ impl Worker {
         (!inbox.has_reached(mark)).then_some(mark)
     }
 
-    /// Handles what other threads sent.
+    /// Handles one inbox message.
     pub(crate) fn receive(&self, message: WorkerMessage, this: &Rc<Self>) {
         match message {
             WorkerMessage::Batch(batch) => self.deliver_batch(&batch),
@@ -411,7 +405,7 @@ impl Worker {
         }
     }
 
-    /// xorshift64: an even spread over queue members.
+    /// xorshift64, to spread messages evenly over queue members.
     pub(crate) fn random(&self) -> u64 {
         let mut x = self.random.get();
         x ^= x << 13;
@@ -421,7 +415,7 @@ impl Worker {
         x.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 16
     }
 
-    /// What taps take now stays with `collector`. What another one has goes on first: it came before.
+    /// Makes `collector` the current one. A different previous one is flushed first, to preserve order.
     #[inline]
     pub fn collect_with(&self, collector: Option<&Arc<dyn Collector>>) {
         let is_same = match (&*self.collector.borrow(), collector) {
@@ -435,7 +429,7 @@ impl Worker {
         }
     }
 
-    /// What taps have taken goes on.
+    /// Flushes the current collector.
     fn hand_on(&self) {
         let collector = self.collector.take();
         if let Some(collector) = collector {

@@ -1,4 +1,4 @@
-//! What happens at the bounds of the core.
+//! Behaviour at the core's limits.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -54,7 +54,7 @@ fn a_filter_has_so_many_queue_groups() {
     });
 }
 
-/// A socket that takes nothing.
+/// A socket that never accepts data.
 struct Stuck(Rc<Cell<Option<Cut>>>);
 
 impl ConnIo for Stuck {

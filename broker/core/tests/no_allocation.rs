@@ -1,4 +1,4 @@
-//! On the path of a subject that was seen before there is no allocation a message: counted by the allocator itself.
+//! Checks, with a counting allocator, that routing a cached subject does not allocate per message.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -46,7 +46,7 @@ fn publish(worker: &Worker, conn: &Rc<Conn>, messages: usize) {
     const BUFFER: &[u8] = b"orders.eu.newpayload";
     let mut publisher = Publisher::new(worker, conn, BUFFER, None);
     for index in 0..messages {
-        // Two subjects in turn: each message is a run of its own.
+        // Alternate two subjects, so that each message is its own run.
         let subject = if index % 2 == 0 {
             &BUFFER[..13]
         } else {
@@ -79,7 +79,7 @@ fn none_on_one_worker_and_a_few_a_batch_between_workers_and_nodes() {
         worker
             .subscribe(&member, b"orders.*", Some(b"group"), b"1")
             .unwrap();
-        // Buffers reach their size, and every recipient gets to use the largest.
+        // Warm up, until every recipient's buffer has reached its full size.
         (0..4).for_each(|_| publish(worker, &publisher, 1000));
         let counted = count(|| publish(worker, &publisher, 1000));
         assert_eq!(plain.traffic().out_msgs, 5000);
@@ -103,13 +103,13 @@ fn none_on_one_worker_and_a_few_a_batch_between_workers_and_nodes() {
         )
     });
     assert!(small <= 16, "{small} allocations of a batch of 10 messages");
-    // Three lists double a few times; nothing grows with the messages.
+    // Three vectors double a few times; nothing is allocated per message.
     assert!(
         large <= small + 24,
         "{large} allocations of a batch of 1,000 messages, {small} of one of 10"
     );
 
-    // To a peer it is the same: what it is for does not count.
+    // A batch for a peer costs the same as one for a worker.
     on_worker(&node, 1, |worker| {
         for conn in worker.conns() {
             worker.unsubscribe_all(&conn);

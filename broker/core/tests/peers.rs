@@ -1,4 +1,4 @@
-//! Several nodes whose links are moved by hand: what goes to which node, and what comes back.
+//! Routing and interest exchange between nodes, over links that the tests drive manually.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -65,7 +65,7 @@ fn counts_of_a_queue_group_are_told_together() {
     let members: Vec<_> = (0..10)
         .map(|member| group.subscribe(0, member % 2, "q", Some("g")))
         .collect();
-    // A word for each worker that has members.
+    // One update per worker that has members.
     assert_eq!(group.take(0, 1), ["+ $G q g 10", "+ $G q g 10"]);
     group.close(&members[0]);
     assert_eq!(group.take(0, 1), ["+ $G q g 9"]);
@@ -161,7 +161,7 @@ fn nobody_at_the_node_that_wanted_it_is_told_to_the_publisher() {
     let member = group.subscribe(1, 1, "queue", Some("g"));
     group.settle();
     let client = group.connect(0, 1);
-    // The end of the subscriptions is still on its way.
+    // The publisher's node has not learned of the unsubscribes yet.
     group.close(&plain);
     group.close(&member);
     group.publish(&client, "plain", "r", "x");
@@ -198,7 +198,7 @@ fn a_member_that_left_is_replaced_by_another_of_its_node_only() {
     for subject in ["q", "r"] {
         (0..50).for_each(|_| group.publish(&client, subject, "reply", "x"));
     }
-    // The worker is told of the end of the subscriptions before the messages come, and the node has not heard of it.
+    // The workers process the unsubscribes before the messages, which were routed while the subscriptions still existed.
     let held = [group.hold(1, 0), group.hold(1, 1)];
     group.close_soon(&leaves);
     group.close_soon(&other);
@@ -222,7 +222,7 @@ fn a_subscriber_that_refuses_counts_as_nobody() {
     let subscriber = group.subscribe(1, 0, "once", None);
     group.limit(&subscriber, 1);
     group.settle();
-    // Both messages are on their way before the first one ends the subscription.
+    // Both messages are in flight before the first one ends the subscription.
     group.publish(&client, "once", "r", "1");
     group.publish(&client, "once", "r", "2");
     group.settle();
@@ -244,7 +244,7 @@ fn what_a_node_wants_goes_with_its_link_and_comes_back_with_it() {
         group.publish(&client, subject, "r", "lost");
     }
     assert_eq!(group.told(&client), 2);
-    // What came while there was no link is part of the whole.
+    // Interest added while the link was down is sent when it reopens.
     group.subscribe(1, 1, "b", None);
     group.join(0, 1);
     group.settle();
@@ -263,7 +263,7 @@ fn accounts_stay_apart() {
     group.subscribe_more(&a, "x", None);
     group.subscribe_more(&b, "x", None);
     group.settle();
-    // The account is not known at the publisher's node before.
+    // The publisher's node learns of the account only from its peer.
     let publisher = group.connect_as(0, 0, "B");
     group.publish(&publisher, "x", "", "1");
     group.settle();
@@ -288,7 +288,7 @@ fn injections_go_to_peers_too() {
     );
 }
 
-/// Keeps what it takes.
+/// Records the runs that it receives as a tap or forward receiver.
 #[derive(Default)]
 struct Keeper {
     shared: bool,
@@ -354,7 +354,7 @@ fn shared_taps_take_what_is_published_elsewhere() {
     );
     assert_eq!(group.told(&client), 0);
 
-    // What the broker itself publishes is for taps only where it says so.
+    // Injected messages reach taps only if the injection is marked as captured.
     for captured in [false, true] {
         let mut injection = Injection::new(&group.node(0).accounts.global());
         if captured {
@@ -420,7 +420,7 @@ fn a_deaf_peer_holds_publishers_back_for_a_while_and_then_loses_messages() {
     group.subscribe(1, 0, "a", None);
     group.settle();
     let client = group.connect(0, 0);
-    // A stall lasts 10 ms at most: perhaps it is over when it is looked at.
+    // Retry, because a stall lasts at most 10 ms and may end before it is checked.
     let body = "x".repeat(80 << 10);
     loop {
         group.publish(&client, "a", "", &body);
@@ -436,7 +436,7 @@ fn a_deaf_peer_holds_publishers_back_for_a_while_and_then_loses_messages() {
     assert!(traffic.pending_bytes < 140 << 10, "{traffic:?}");
     assert!(traffic.dropped_msgs > 50, "{traffic:?}");
 
-    // Interest is never lost: what has no room is told anew.
+    // Interest is never lost: dropped changes trigger a full resync.
     for number in 0..2000 {
         group.subscribe(0, 0, &format!("some.filter.{number}"), None);
     }

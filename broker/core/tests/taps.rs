@@ -1,4 +1,4 @@
-//! What takes messages besides subscriptions, and what the broker itself publishes.
+//! Taps and injections.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -17,7 +17,7 @@ use mainstem_core::{
 };
 use parking_lot::Mutex;
 
-/// Keeps what it takes.
+/// A tap that records its messages.
 #[derive(Default)]
 struct Keeper {
     taken: Mutex<Vec<(u64, String)>>,
@@ -45,7 +45,7 @@ impl Keeper {
     }
 }
 
-/// What a socket was given, and who was told that nobody was there.
+/// Records a connection's output and its number of "no responders" notices.
 #[derive(Clone, Default)]
 struct Seen {
     bytes: Arc<Mutex<Vec<u8>>>,
@@ -160,7 +160,7 @@ fn a_full_tap_holds_its_publisher_back() {
     });
 }
 
-/// A tap whose messages stay with a collector, which notes when it hands them on.
+/// A tap that logs each subject, and whose collector logs each flush.
 struct Collecting(Arc<dyn Collector>, Log);
 
 type Log = Arc<Mutex<Vec<String>>>;
@@ -343,7 +343,7 @@ fn bodies_that_stay_where_they_are_come_between_the_others() {
     assert!(bytes == expected);
 }
 
-/// A socket that takes nothing.
+/// A socket that never accepts data.
 struct Stuck;
 
 impl ConnIo for Stuck {

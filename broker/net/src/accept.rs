@@ -1,4 +1,4 @@
-//! The accept loop: connections in, handshakes on the side, sockets with their layers out.
+//! The accept loop: accepts connections, runs their handshakes on separate tasks and hands them to the frontend.
 
 use std::future::Future;
 use std::io;
@@ -22,48 +22,47 @@ use crate::upgrade::WsInfo;
 
 pub use crate::handshake::HandshakeError;
 
-/// Most handshakes at once of one listener; further connections wait in the kernel's backlog.
+/// Maximum concurrent handshakes per listener; further connections wait in the kernel's backlog.
 pub const MAX_HANDSHAKES: usize = 1024;
-/// First and longest pause after a failed accept, as in nats-server.
+/// Initial and maximum delay after a failed accept, as in nats-server.
 const MIN_ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 const MAX_ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// What one socket takes of the [places](Listener::within) that there are. It is free again when this is dropped, which its
-/// owner does after the socket.
+/// One socket's share of the [connection limit](Listener::with_limit). Its owner drops it after closing the socket.
 pub type Place = OwnedSemaphorePermit;
 
 /// A connection whose handshakes are done, ready to be registered with any runtime.
 #[derive(Debug)]
 pub struct Accepted<S> {
-    /// Nonblocking, without Nagle's delay.
+    /// Nonblocking, with `TCP_NODELAY` set.
     pub stream: TcpStream,
     pub place: Option<Place>,
     pub peer: SocketAddr,
     pub local: SocketAddr,
-    /// `None`: protocol bytes are socket bytes.
+    /// `None` for plain TCP.
     pub layers: Option<Box<Layers>>,
     pub tls: Option<TlsInfo>,
     pub ws: Option<WsInfo>,
-    /// Protocol bytes that have been read already, decoded.
+    /// Decoded protocol bytes that were read during the handshake.
     pub early: Vec<u8>,
-    /// What [`Greeter::greet`] returned; `None`: no greeting was sent, the new owner sends it.
+    /// State returned by [`Greeter::greet`]. If `None`, no greeting was sent yet and the frontend must send it.
     pub state: Option<S>,
 }
 
-/// What a front adds to handshakes.
+/// A frontend's hooks into the handshake.
 pub trait Greeter: Send + Sync + 'static {
-    /// What the front wants to remember about a greeting. Dropped if the handshake fails.
+    /// Frontend state created with the greeting. Dropped if the handshake fails.
     type State: Send + 'static;
 
-    /// The bytes that go out in clear text before TLS starts.
+    /// Returns the greeting to send in plaintext before TLS starts.
     fn greet(&self, peer: SocketAddr, local: SocketAddr) -> (Bytes, Self::State);
 
-    /// The bytes for a connection that is turned away because of too many handshakes in this second.
+    /// Returns the response for a connection rejected by the handshake rate limit.
     fn throttled(&self) -> Bytes {
         Bytes::new()
     }
 
-    /// A connection was closed because its handshake failed.
+    /// Called when a connection is closed because its handshake failed.
     fn failed(&self, failure: &HandshakeFailure) {
         let HandshakeFailure { peer, error, .. } = failure;
         if error.is_probe() {
@@ -74,7 +73,7 @@ pub trait Greeter: Send + Sync + 'static {
     }
 }
 
-/// For listeners that never greet.
+/// For listeners that send no greeting.
 impl Greeter for () {
     type State = ();
 
@@ -83,7 +82,7 @@ impl Greeter for () {
     }
 }
 
-/// A connection that was closed instead of handed over.
+/// A connection whose handshake failed.
 #[derive(Debug)]
 pub struct HandshakeFailure {
     pub peer: SocketAddr,
@@ -92,11 +91,11 @@ pub struct HandshakeFailure {
 }
 
 impl Listener {
-    /// Accepts until `shutdown` is ready, then closes the listening socket and breaks off running handshakes.
+    /// Accepts until `shutdown` completes, then closes the listening socket and aborts running handshakes.
     ///
-    /// Runs on a multi-thread runtime: handshakes are tasks of their own. `sink` is called on those tasks and must
-    /// not block. Where all places are taken, further connections wait in the kernel's backlog. A failed accept (no more file
-    /// descriptors, for example) is logged and tried again after a pause.
+    /// Runs on a multi-thread runtime, with one task per handshake. `sink` is called on those tasks and must not block. At the
+    /// connection limit, further connections wait in the kernel's backlog. A failed accept (for example, no more file
+    /// descriptors) is logged and retried after a delay.
     ///
     /// # Errors
     /// The socket cannot be registered with the runtime.
@@ -123,7 +122,7 @@ impl Listener {
         let mut shutdown = pin!(shutdown);
         loop {
             let accept = async {
-                // Nobody closes the semaphore.
+                // The semaphore is never closed.
                 let place = Arc::clone(&places).acquire_owned().await.ok();
                 (place, accept_either(&socket, plaintext.as_ref()).await)
             };
@@ -137,7 +136,7 @@ impl Listener {
                 Ok((stream, peer)) => {
                     pause = MIN_ACCEPT_PAUSE;
                     let peer = canonical(peer);
-                    // Only a socket whose peer is gone refuses; whoever reads it next will notice.
+                    // This fails only if the peer has disconnected, which the next read detects.
                     let _ = stream.set_nodelay(true);
                     let security = match is_plaintext {
                         true => Arc::new(security.load().without_tls()),
@@ -165,7 +164,7 @@ impl Listener {
     }
 }
 
-/// The next connection, and whether it came to the plaintext port.
+/// Returns the next connection, and whether it arrived on the plaintext port.
 async fn accept_either(
     main: &tokio::net::TcpListener,
     plaintext: Option<&tokio::net::TcpListener>,
@@ -179,12 +178,12 @@ async fn accept_either(
     }
 }
 
-/// An IPv4 peer of a socket that takes both families, as an IPv4 address.
+/// Converts an IPv4-mapped address from a dual-stack socket to plain IPv4.
 fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-/// What all connections of a listener share.
+/// State shared by all handshakes of a listener.
 struct Front<G, F> {
     greeter: Arc<G>,
     sink: F,
@@ -199,7 +198,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
         peer: SocketAddr,
         security: Arc<Security>,
     ) {
-        // A socket without an address is gone already: the handshake will find out.
+        // This fails only if the socket is already closed, which the handshake detects.
         let local = stream.local_addr().map_or(peer, canonical);
         let admit = || self.admit(security.max_connections_per_second);
         let steps = Handshake {
@@ -222,7 +221,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
         }
     }
 
-    /// A socket that fails here was closed by the peer, and is dropped without a word.
+    /// Passes the connection to the sink. Silently drops a socket that the peer has already closed.
     fn hand_over(
         &self,
         stream: tokio::net::TcpStream,
@@ -273,7 +272,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
     }
 }
 
-/// Counts handshakes a second.
+/// Limits handshakes per one-second window.
 #[derive(Debug, Default)]
 struct Second {
     start: Option<Instant>,

@@ -15,17 +15,17 @@ pub struct ListenAddr {
 pub struct TlsConfig {
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
-    /// Authorities that client certificates are checked against.
+    /// CA certificates used to verify client certificates.
     pub ca_file: Option<PathBuf>,
-    /// A client must show a certificate that `ca_file` vouches for.
+    /// Requires a client certificate that chains to `ca_file`.
     pub verify: bool,
-    /// As `verify`, and the certificate names the user (SAN e-mail, SAN DNS, then the subject's distinguished name).
+    /// Like `verify`, and the certificate also identifies the user (SAN e-mail, SAN DNS, then the subject's distinguished name).
     pub verify_and_map: bool,
     /// TLS starts with the first byte instead of after INFO.
     pub handshake_first: HandshakeFirst,
-    /// How long a handshake may take. Default 2,000 ms.
+    /// Handshake timeout. Default 2,000 ms.
     pub timeout_ms: u64,
-    /// Lowest version: "1.2" (default) or "1.3".
+    /// Minimum version: "1.2" (default) or "1.3".
     pub min_version: Option<String>,
     /// SHA-256 (hex) of the public keys (SPKI) that are accepted; empty: all.
     pub pinned_certs: Vec<String>,
@@ -34,7 +34,7 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
-    /// Whether these settings govern a connection of their listener: all do, except those of the plaintext port.
+    /// Whether these settings apply to a connection of their listener. They apply to all except those on the plaintext port.
     pub fn applies_to(&self, is_encrypted: bool) -> bool {
         is_encrypted || self.plaintext_port.is_none()
     }
@@ -57,15 +57,15 @@ impl Default for TlsConfig {
     }
 }
 
-/// When the TLS handshake starts on a connection.
+/// Point at which a connection's TLS handshake starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HandshakeFirst {
-    /// INFO goes out in clear text, then TLS starts.
+    /// INFO is sent in plaintext, then TLS starts.
     #[default]
     Never,
-    /// TLS starts at once; INFO follows inside it.
+    /// TLS starts immediately, and INFO is sent encrypted.
     Always,
-    /// Wait so many milliseconds for a ClientHello, else fall back to INFO in clear text.
+    /// Waits this many milliseconds for a ClientHello, then falls back to INFO in plaintext.
     Auto(u64),
 }
 
@@ -80,13 +80,13 @@ pub struct WebsocketConfig {
     pub same_origin: bool,
     /// Origins that are accepted; empty: all.
     pub allowed_origins: Vec<String>,
-    /// How long the HTTP upgrade may take. Default 2,000 ms.
+    /// Timeout of the HTTP upgrade. Default 2,000 ms.
     pub handshake_timeout_ms: u64,
-    /// Host (and port) to show to clients in `ws_connect_urls`.
+    /// Host (and port) advertised to clients in `ws_connect_urls`.
     pub advertise: Option<String>,
-    /// User for connections without credentials, before the global one.
+    /// User for connections without credentials. Overrides the global `no_auth_user`.
     pub no_auth_user: Option<String>,
-    /// Cookies that stand in for the user name, the password and the token of CONNECT.
+    /// Names of the cookies that substitute for the user name, password and token in CONNECT.
     pub username_cookie: Option<String>,
     pub password_cookie: Option<String>,
     pub token_cookie: Option<String>,

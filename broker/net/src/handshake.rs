@@ -1,4 +1,4 @@
-//! From an accepted socket to one that a protocol can use: greeting, TLS, WebSocket upgrade, each within its time.
+//! Handshake of an accepted socket: greeting, TLS and WebSocket upgrade, each with its own timeout.
 
 use std::future::Future;
 use std::io;
@@ -19,10 +19,10 @@ use crate::upgrade::{self, Refusal, WsInfo};
 
 /// First byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Read at once during handshakes, in bytes.
+/// Size of the read buffer during handshakes.
 const READ_BYTES: usize = 4096;
 
-/// Why a connection was not handed over.
+/// Reason for a failed handshake.
 #[derive(Debug, Error)]
 pub enum HandshakeError {
     #[error("{0}")]
@@ -42,7 +42,7 @@ pub enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// Whether this is what port scanners and load balancers do all day: silence, hanging up, bytes that are not TLS.
+    /// Whether the error is typical of port scanners and health checks: a timeout, a disconnect or non-TLS bytes.
     pub fn is_probe(&self) -> bool {
         match self {
             Self::Timeout { .. } | Self::Gone { .. } | Self::Io(_) => true,
@@ -52,7 +52,7 @@ impl HandshakeError {
     }
 }
 
-/// What the steps have found out.
+/// Result of a successful handshake.
 pub(crate) struct Secured<S> {
     pub layers: Option<Box<Layers>>,
     pub tls: Option<TlsInfo>,
@@ -73,14 +73,14 @@ impl<S> Secured<S> {
     }
 }
 
-/// One connection on its way.
+/// One connection's handshake in progress.
 pub(crate) struct Handshake<'a, G> {
     pub stream: &'a mut TcpStream,
     pub peer: SocketAddr,
     pub local: SocketAddr,
     pub security: &'a Security,
     pub greeter: &'a G,
-    /// Whether one more TLS handshake fits into this second.
+    /// Returns whether the rate limit allows another TLS handshake.
     pub admit: &'a (dyn Fn() -> bool + Sync),
 }
 
@@ -94,7 +94,7 @@ impl<G: Greeter> Handshake<'_, G> {
         }
     }
 
-    /// TLS at once or after the greeting, as configured, or none if the client may and wants to go without.
+    /// Starts TLS before or after the greeting, as configured. With `allow_non_tls`, the client may stay in plaintext.
     async fn open_tls(&mut self, tls: &ServerTls) -> Result<Secured<G::State>, HandshakeError> {
         let first = match tls.settings.handshake_first {
             HandshakeFirst::Never => None,
@@ -140,7 +140,7 @@ impl<G: Greeter> Handshake<'_, G> {
         Ok(state)
     }
 
-    /// The first bytes the client sends, or `None` if it stays silent for so long.
+    /// Reads the client's first bytes, or returns `None` if none arrive within `wait`.
     async fn peek(&mut self, wait: Duration) -> Result<Option<Vec<u8>>, HandshakeError> {
         let mut bytes = vec![0; READ_BYTES];
         match tokio::time::timeout(wait, self.stream.read(&mut bytes)).await {
@@ -155,7 +155,7 @@ impl<G: Greeter> Handshake<'_, G> {
         }
     }
 
-    /// The TLS handshake, unless there were too many in this second.
+    /// Runs the TLS handshake if the rate limit allows it.
     async fn secure(
         &mut self,
         tls: &ServerTls,
@@ -195,7 +195,7 @@ impl<G: Greeter> Handshake<'_, G> {
     }
 }
 
-/// Runs the TLS handshake; returns protocol bytes that came along with its end.
+/// Drives the TLS handshake, and returns any protocol bytes that arrived with its last records.
 async fn shake(stream: &mut TcpStream, layers: &mut Layers, hello: &[u8]) -> Result<Vec<u8>, HandshakeError> {
     const STAGE: &str = "TLS handshake";
     let mut early = Vec::new();
@@ -211,7 +211,7 @@ async fn shake(stream: &mut TcpStream, layers: &mut Layers, hello: &[u8]) -> Res
     Ok(early)
 }
 
-/// Runs the HTTP upgrade and starts the WebSocket layer. `request` is what of it came with the TLS handshake.
+/// Runs the HTTP upgrade and starts the WebSocket layer. `request` holds the bytes already read during the TLS handshake.
 async fn upgrade(
     stream: &mut TcpStream,
     layers: &mut Layers,
@@ -223,7 +223,7 @@ async fn upgrade(
     let mut raw = vec![0; READ_BYTES];
     let mut parsed_bytes = 0;
     loop {
-        // Only a line's end can complete a request: a client that drips bytes does not cause a parse for each.
+        // Only a newline can complete a request, so a client that sends single bytes does not trigger a parse for each.
         let is_new_line =
             request[parsed_bytes..].contains(&b'\n') || request.len() >= upgrade::MAX_REQUEST_BYTES;
         let judged = if is_new_line {
@@ -252,7 +252,7 @@ async fn upgrade(
     }
 }
 
-/// Decodes what was read and sends what the layers answer, also when they fail.
+/// Decodes `raw` and sends the layers' response, including the alert if decoding fails.
 async fn exchange(
     stream: &mut TcpStream,
     layers: &mut Layers,
@@ -279,7 +279,7 @@ async fn exchange(
     }
 }
 
-/// Whether the peer does not speak TLS at all. It is sent no alert, as in Go: it could not read it.
+/// Whether the peer does not speak TLS at all. As in Go, such a peer gets no alert, because it could not read one.
 fn is_not_tls(error: &LayerError) -> bool {
     matches!(error, LayerError::Tls(rustls::Error::InvalidMessage(_)))
 }

@@ -1,4 +1,4 @@
-//! What stands between a socket and a protocol: optional TLS below an optional WebSocket, without IO.
+//! Sans-I/O layers between a socket and a protocol: optional TLS below optional WebSocket framing.
 
 use std::io::{self, BufRead as _, Write as _};
 
@@ -8,23 +8,23 @@ use thiserror::Error;
 use crate::tls;
 use crate::ws::{Progress, WebSocket, WsError, WsOptions};
 
-/// Plaintext handed to TLS at once: two full records.
+/// Plaintext passed to TLS per write: two full records.
 const ENCRYPT_STEP_BYTES: usize = 32 * 1024;
-/// Most framed bytes that wait for the next call after [`Decoded::More`].
+/// Maximum WebSocket input kept for the next call after [`Decoded::More`].
 pub const MAX_BACKLOG_BYTES: usize = 1024 * 1024;
 
-/// How a decode ended.
+/// Outcome of a decode call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decoded {
     /// All input is decoded.
     Open,
-    /// `plain` is long enough for now: use it, then call again with no input until this is not the answer.
+    /// The output limit was reached. Consume `plain`, then call again with empty input until the result is no longer `More`.
     More,
-    /// The peer said good-bye: use `plain`, send `wire`, then close the socket.
+    /// The peer closed the connection. Consume `plain`, send `wire`, then close the socket.
     Closed,
 }
 
-/// Why a connection cannot go on. What the peer should be told is in `wire` already.
+/// A fatal connection error. Any alert or close frame for the peer is already in `wire`.
 #[derive(Debug, Error)]
 pub enum LayerError {
     #[error("{0}")]
@@ -38,7 +38,7 @@ pub enum LayerError {
 }
 
 impl LayerError {
-    /// What went wrong, and what helps where that is known.
+    /// Describes the error, with a remedy if one is known.
     pub(crate) fn reason(&self) -> String {
         match self {
             Self::Tls(error) => tls::reason(error),
@@ -52,7 +52,7 @@ impl LayerError {
 pub struct Layers {
     tls: Option<Box<ServerConnection>>,
     ws: Option<WebSocket>,
-    /// Framed bytes that the last call left over.
+    /// WebSocket input that the last call left undecoded.
     backlog: Vec<u8>,
     tls_ended: bool,
 }
@@ -65,7 +65,7 @@ impl Layers {
         }
     }
 
-    /// From now on, what is inside TLS (or on the bare socket) are WebSocket frames.
+    /// Treats all further data (inside TLS, or on the bare socket) as WebSocket frames.
     pub fn start_websocket(&mut self, options: WsOptions) {
         self.ws = Some(WebSocket::new(options));
     }
@@ -75,21 +75,20 @@ impl Layers {
         self.tls.as_deref()
     }
 
-    /// Whether the TLS handshake still goes on.
     pub fn is_handshaking(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
 
-    /// Whether there is nothing here: protocol bytes are socket bytes.
+    /// Whether the connection is plain TCP.
     pub fn is_bare(&self) -> bool {
         self.tls.is_none() && self.ws.is_none()
     }
 
-    /// Takes bytes read from the socket; appends protocol bytes to `plain` and what is to be sent at once (TLS
-    /// records, pongs, close frames) to `wire`.
+    /// Decodes bytes read from the socket. Appends protocol bytes to `plain`, and bytes to send immediately (TLS records, pongs,
+    /// close frames) to `wire`.
     ///
     /// # Errors
-    /// Broken TLS records or frames; alerts and close frames for the peer are in `wire`.
+    /// Malformed TLS records or frames. Alerts and close frames for the peer are in `wire`.
     pub fn decode(
         &mut self,
         raw: &[u8],
@@ -129,10 +128,10 @@ impl Layers {
         })
     }
 
-    /// Wraps protocol bytes for the peer; appends to `wire`. With WebSocket, each call makes a message of its own.
+    /// Encodes protocol bytes and appends them to `wire`. With WebSocket, each call produces a separate message.
     ///
     /// # Errors
-    /// TLS refuses, for example because it has been closed.
+    /// The TLS connection rejects the write, for example because it is closed.
     pub fn encode(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> Result<(), LayerError> {
         match (&mut self.tls, &mut self.ws) {
             (None, None) => wire.extend_from_slice(plain),
@@ -147,7 +146,7 @@ impl Layers {
         Ok(())
     }
 
-    /// Says good-bye: a WebSocket close frame with `code` and `reason`, TLS' close_notify. Once; nothing follows.
+    /// Appends a WebSocket close frame with `code` and `reason`, and TLS `close_notify`. Call it once, as the last write.
     pub fn close(&mut self, code: u16, reason: &str, wire: &mut Vec<u8>) {
         let mut frame = Vec::new();
         if let Some(ws) = &mut self.ws {
@@ -156,7 +155,7 @@ impl Layers {
         match &mut self.tls {
             None => wire.append(&mut frame),
             Some(tls) => {
-                // A connection that can no longer encrypt closes without a good-bye.
+                // If encryption fails, the connection closes without `close_notify`.
                 if encrypt(tls, &frame, wire).is_ok() {
                     tls.send_close_notify();
                     let _ = flush(tls, wire);
@@ -166,7 +165,7 @@ impl Layers {
     }
 }
 
-/// Opens records; true once the peer has closed its side.
+/// Decrypts TLS records. Returns true once the peer has closed its side.
 fn decrypt(
     tls: &mut ServerConnection,
     mut raw: &[u8],

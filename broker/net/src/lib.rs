@@ -1,8 +1,8 @@
-//! Listeners, TLS, WebSocket and transports. Knows no messaging protocol and no disk.
+//! Listeners, TLS, WebSocket and transports. This crate knows no messaging protocol and does not use the disk.
 //!
-//! A [`accept::Listener`] takes connections, runs the handshakes that its [`security::Security`] asks for, and hands
-//! each socket over together with its [`layers::Layers`]: the sans-io stack that turns socket bytes into protocol
-//! bytes and back, on whatever runtime the new owner uses.
+//! A [`Listener`] accepts connections, performs the handshakes that its [`security::Security`] requires, and hands over each
+//! socket with its [`layers::Layers`]: the sans-I/O stack that converts between socket bytes and protocol bytes, on whichever
+//! runtime the new owner uses.
 
 pub mod accept;
 pub mod config;

@@ -1,4 +1,4 @@
-//! The end of a connection whose peer may still be sending.
+//! Lingering close of a connection whose peer may still be sending.
 
 use std::io;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use tokio::net::TcpStream;
 
 use crate::accept::Place;
 
-/// How long the peer has to stop sending.
+/// Time allowed for the peer to stop sending.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Read and forgotten at once, in bytes.
+/// Size of the buffer for discarded input.
 const READ_BYTES: usize = 16 << 10;
 
-/// Ends a connection so that the peer can read the last thing it was told: says that nothing more comes, and takes what
-/// still arrives until the peer hangs up. A socket that is closed while bytes of the peer are unread is reset, and with
-/// the connection goes what the peer has not read yet. `place` is taken until then.
+/// Shuts down the write side and discards input until the peer disconnects, so that the peer can read the last response. Closing
+/// a socket with unread input sends a reset, which destroys data that the peer has not read yet. `permit` is held until the
+/// socket is closed.
 pub async fn linger(mut stream: TcpStream, place: Option<Place>) {
     let ended = async {
         stream.shutdown().await?;
@@ -23,7 +23,7 @@ pub async fn linger(mut stream: TcpStream, place: Option<Place>) {
         while stream.read(&mut forgotten).await? > 0 {}
         io::Result::Ok(())
     };
-    // Whoever goes on sending, or is gone already, has had its chance.
+    // After a timeout or an error, the socket is closed regardless.
     let _ = tokio::time::timeout(PATIENCE, ended).await;
     drop((stream, place));
 }

@@ -1,4 +1,4 @@
-//! Binding a listening socket the way Go does, so that addresses in configurations mean the same.
+//! Binds listening sockets as Go does, so that addresses in nats-server configurations keep their meaning.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -12,7 +12,7 @@ use crate::config::ListenAddr;
 /// Connections that wait in the kernel to be accepted; the kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
-/// A bound socket that listens; connections wait until it runs.
+/// A bound, listening socket. Connections wait in the backlog until [`run`](Self::run) is called.
 #[derive(Debug)]
 pub struct Listener {
     pub(crate) socket: TcpListener,
@@ -23,11 +23,11 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds and listens. `0.0.0.0` and `::` (and an empty host) take IPv4 and IPv6 alike, as in Go; of a name's
-    /// addresses the first IPv4 one is taken. The address may be one that was in use until just now.
+    /// Binds with `SO_REUSEADDR` and listens. As in Go, `0.0.0.0`, `::` and an empty host accept both IPv4 and IPv6, and a host
+    /// name resolves to its first IPv4 address if it has one.
     ///
     /// # Errors
-    /// The name does not resolve, or the address is taken or not ours.
+    /// The name does not resolve, or the address is in use or not local.
     pub fn bind(addr: &ListenAddr) -> io::Result<Self> {
         let wanted = resolve(addr)?;
         let socket = match wanted.ip().is_unspecified() {
@@ -74,7 +74,7 @@ impl Listener {
         self.plaintext.as_ref().map(|(_, addr)| *addr)
     }
 
-    /// Accepts no more sockets at once than there are places, which other listeners may share. Without this there is no bound.
+    /// Limits open sockets to the number of `permits`, which other listeners may share. The default is unlimited.
     #[must_use]
     pub fn within(self, places: &Arc<Semaphore>) -> Self {
         Self {
@@ -83,12 +83,12 @@ impl Listener {
         }
     }
 
-    /// The address asked for, with the port that was really taken.
+    /// The requested address, with the port that was actually bound.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// The socket, for whoever accepts by itself. It is nonblocking.
+    /// Returns the nonblocking socket, for callers with their own accept loop.
     pub fn into_socket(self) -> TcpListener {
         self.socket
     }

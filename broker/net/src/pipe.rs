@@ -43,7 +43,7 @@ impl Pipe {
         self.directions[side].lock()
     }
 
-    /// Takes up to `limit` bytes; none if the other end is closed.
+    /// Reads up to `limit` bytes. An empty result means that the other end is closed.
     pub fn poll_read(&self, cx: &mut Context<'_>, limit: usize) -> Poll<BytesMut> {
         let mut incoming = self.written_by(1 - self.side);
         if incoming.bytes.is_empty() && !incoming.is_closed {

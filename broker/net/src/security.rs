@@ -1,4 +1,4 @@
-//! What a listener asks of its connections before they are handed over. Replaced as a whole by a reload.
+//! A listener's TLS and WebSocket handshake settings. A reload replaces them atomically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use crate::config::{TlsConfig, WebsocketConfig};
 use crate::tls::{ServerTls, TlsError};
 use crate::upgrade::{InvalidOrigin, UpgradeRules};
 
-/// How long a WebSocket upgrade may take when the settings say 0.
+/// WebSocket upgrade timeout used when the setting is 0.
 pub const DEFAULT_UPGRADE_TIMEOUT_MS: u64 = 2_000;
 
-/// Why a listener's settings cannot be used.
+/// Invalid listener settings.
 #[derive(Debug, Error)]
 pub enum SecurityError {
     #[error("{0}")]
@@ -22,25 +22,26 @@ pub enum SecurityError {
     Origin(#[from] InvalidOrigin),
 }
 
-/// What runs on a connection between accept and hand-over; the default is nothing.
+/// The handshakes that a listener requires of new connections; by default, none.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     pub tls: Option<ServerTls>,
-    /// Without WebSocket: a client may stay in clear text after the greeting.
+    /// Lets a client stay in plaintext after the greeting. Ignored for WebSocket.
     pub allow_non_tls: bool,
     pub websocket: Option<WebsocketSecurity>,
-    /// Most TLS handshakes a second; more are turned away. WebSocket listeners have no such bound, as in nats-server.
+    /// Maximum TLS handshakes per second; excess connections are rejected. WebSocket listeners have no such limit, as in
+    /// nats-server.
     pub max_connections_per_second: Option<u32>,
 }
 
-/// The upgrade of a WebSocket listener.
+/// Upgrade settings of a WebSocket listener.
 #[derive(Clone, Debug)]
 pub struct WebsocketSecurity {
     pub rules: UpgradeRules,
     pub timeout: Duration,
 }
 
-/// Shared with a running listener; store another value to reload. Running handshakes end as they began.
+/// Shared with a running listener; store a new value to reload. Handshakes in progress keep the old settings.
 pub type SharedSecurity = Arc<ArcSwap<Security>>;
 
 impl Security {
@@ -84,7 +85,7 @@ impl Security {
         }
     }
 
-    /// Whether connections are handed over as they come.
+    /// Whether connections need no handshake.
     pub(crate) fn is_plain(&self) -> bool {
         self.tls.is_none() && self.websocket.is_none()
     }

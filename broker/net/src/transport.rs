@@ -1,4 +1,4 @@
-//! A connection's socket with its layers, as a worker uses it: read what is there, write what fits, never wait.
+//! A connection's socket and its TLS and WebSocket layers, with nonblocking reads and writes for a worker.
 
 use std::io::{self, IoSlice, Read as _};
 use std::pin::Pin;
@@ -12,9 +12,9 @@ use crate::accept::Place;
 use crate::layers::{Decoded, LayerError, Layers};
 use crate::pipe::Pipe;
 
-/// Bytes that one layered write wraps at a time.
+/// Maximum plaintext passed to the layers in one call.
 const WRAP_BYTES: usize = 16 << 10;
-/// Wrapped bytes that may wait for the socket before more is wrapped.
+/// Encoding pauses while this many encoded bytes wait for the socket.
 const WIRE_BYTES: usize = 64 << 10;
 
 /// A socket registered with this thread's runtime.
@@ -24,25 +24,25 @@ pub struct Transport {
     /// Replaces the socket for a client in this process.
     pipe: Option<Pipe>,
     wrapped: Option<Box<Wrapped>>,
-    /// Behind the socket: it is free again when that is closed.
+    /// Declared after the socket, so that it is released only once the socket is closed.
     place: Option<Place>,
     is_unprompted: bool,
 }
 
-/// TLS, WebSocket or both, and what they made for the socket.
+/// TLS and WebSocket layers, with their encoded output that is not yet written.
 struct Wrapped {
     layers: Box<Layers>,
     wire: Vec<u8>,
     written: usize,
-    /// The layers hold protocol bytes back: take those before the socket's next.
+    /// The layers hold undecoded input, which must be drained before the next socket read.
     more: bool,
 }
 
 impl Transport {
-    /// Registers a nonblocking socket with the runtime of this thread.
+    /// Registers a nonblocking socket with this thread's runtime.
     ///
     /// # Errors
-    /// The runtime cannot watch it.
+    /// Registration fails.
     pub fn new(
         stream: std::net::TcpStream,
         layers: Option<Box<Layers>>,
@@ -75,20 +75,21 @@ impl Transport {
         }
     }
 
-    /// Protocol bytes are not socket bytes: read with [`Transport::poll_read_wrapped`].
+    /// Whether TLS or WebSocket is in use. If so, read with [`Transport::poll_read_layered`].
     pub fn is_wrapped(&self) -> bool {
         self.wrapped.is_some()
     }
 
-    /// For the last reads: they find what the runtime has not noticed yet, and wake nobody where there is nothing.
+    /// Makes reads go straight to the socket, for the final drain. They see data whose readiness the runtime has not reported
+    /// yet, and register no waker.
     pub fn read_unprompted(&mut self) {
         self.is_unprompted = true;
     }
 
-    /// Reads into `buffer`; 0: the peer is done.
+    /// Reads into `buffer`. Returns 0 at end of input.
     ///
     /// # Errors
-    /// As the socket.
+    /// Socket errors.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         if let Some(pipe) = &self.pipe {
             let read = ready!(pipe.poll_read(cx, buffer.len()));
@@ -109,7 +110,7 @@ impl Transport {
     /// Reads into `buffer` without initializing it, so that the pages of an idle connection's buffer stay untouched.
     ///
     /// # Errors
-    /// As the socket.
+    /// Socket errors.
     pub fn poll_read_uninit(
         &mut self,
         cx: &mut Context<'_>,
@@ -118,10 +119,10 @@ impl Transport {
         Pin::new(open(&mut self.stream)?).poll_read(cx, buffer)
     }
 
-    /// Reads into the spare room of `buffer`, which must have some; 0: the peer is done.
+    /// Reads into the spare capacity of `buffer`, which must not be zero. Returns 0 at end of input.
     ///
     /// # Errors
-    /// As the socket.
+    /// Socket errors.
     pub fn poll_read_buf(
         &mut self,
         cx: &mut Context<'_>,
@@ -135,11 +136,11 @@ impl Transport {
         tokio_util::io::poll_read_buf(Pin::new(open(&mut self.stream)?), cx, buffer)
     }
 
-    /// Reads through the layers: appends protocol bytes to `plain`, which may stay as it was although something was
-    /// read. `scratch` is room for socket bytes.
+    /// Reads through the layers and appends protocol bytes to `plain`. A successful read may append nothing. `scratch` is the
+    /// buffer for raw socket bytes.
     ///
     /// # Errors
-    /// As the socket, or the layers' complaint.
+    /// Socket errors, or invalid TLS or WebSocket input.
     pub fn poll_read_wrapped(
         &mut self,
         cx: &mut Context<'_>,
@@ -179,10 +180,10 @@ impl Transport {
         Ok(async move { drop(stream.ready(Interest::ERROR).await) })
     }
 
-    /// Whether the socket takes bytes again; registers for it otherwise.
+    /// Polls for write readiness.
     ///
     /// # Errors
-    /// As the socket.
+    /// Socket errors.
     pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.pipe {
             Some(pipe) => pipe.poll_writable(cx).map(Ok),
@@ -190,10 +191,10 @@ impl Transport {
         }
     }
 
-    /// Writes some of `slices`; returns how many of their bytes are taken care of.
+    /// Writes a prefix of `slices`, and returns the number of bytes written or buffered.
     ///
     /// # Errors
-    /// `WouldBlock` when the socket takes nothing now; else as the socket.
+    /// `WouldBlock` if nothing can be written now, or another socket error.
     pub fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let Some(wrapped) = &mut self.wrapped else {
             return match &self.pipe {
@@ -218,24 +219,24 @@ impl Transport {
         }
     }
 
-    /// Bytes that layers made and the socket did not take yet.
+    /// Whether encoded bytes are waiting for the socket.
     pub fn has_wire_bytes(&self) -> bool {
         self.wrapped
             .as_ref()
             .is_some_and(|wrapped| wrapped.written < wrapped.wire.len())
     }
 
-    /// Layers made more than they should before the socket takes some of it.
+    /// Whether the encoded bytes waiting for the socket exceed the limit.
     pub fn has_much_wire(&self) -> bool {
         self.wrapped
             .as_ref()
             .is_some_and(|wrapped| wrapped.wire.len() - wrapped.written > WIRE_BYTES)
     }
 
-    /// Writes what layers made.
+    /// Writes the encoded bytes to the socket.
     ///
     /// # Errors
-    /// `WouldBlock` while some is left; else as the socket.
+    /// `WouldBlock` if some remain, or another socket error.
     pub fn flush_wire(&mut self) -> io::Result<()> {
         let Some(wrapped) = &mut self.wrapped else {
             return Ok(());
@@ -252,12 +253,13 @@ impl Transport {
         Ok(())
     }
 
-    /// Says good-bye as the layers do it, as far as the socket takes it. Returns the socket, which is closed when it is
-    /// dropped, and its place: a peer that may still be sending needs [`linger`](crate::linger). `code` and `reason` are WebSocket's.
+    /// Sends the WebSocket close frame (with `code` and `reason`) and TLS `close_notify` without blocking. Returns the socket
+    /// and its permit, so that the caller can [`linger`](crate::linger) if the peer may still be sending. Dropping the socket
+    /// closes it.
     pub fn close(&mut self, code: u16, reason: &str) -> Option<(TcpStream, Option<Place>)> {
         if let Some(wrapped) = &mut self.wrapped {
             wrapped.layers.close(code, reason, &mut wrapped.wire);
-            // The connection ends either way.
+            // Best effort: the connection is closed either way.
             let _ = self.flush_wire();
         }
         self.wrapped = None;

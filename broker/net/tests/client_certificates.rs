@@ -1,4 +1,4 @@
-//! Who is let in where certificates are asked for, and what they are called.
+//! Client certificate verification, pinning and mapping to users.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -36,7 +36,7 @@ async fn verify_wants_a_certificate_of_the_authority() {
     let (certificate, _, key) = stranger.issue(&names);
     for identity in [None, Some((certificate, key))] {
         let config = authority.client(rustls::ALL_VERSIONS, identity);
-        // In TLS 1.3 a client learns only afterwards that it is not welcome.
+        // In TLS 1.3, the client learns of the rejection only after its side of the handshake completes.
         let _ = handshake(server.connect().await, config).await;
         let failure = server.failures.recv().await.unwrap();
         assert!(
@@ -117,13 +117,13 @@ async fn only_pinned_keys_pass_where_there_are_pins() {
     server.next().await;
 }
 
-/// How the handshakes of three connections of one client go.
+/// Connects three times with the same client, and returns the kind of each handshake.
 async fn handshakes(server: &mut Server, client: Arc<ClientConfig>) -> Vec<HandshakeKind> {
     let mut kinds = Vec::new();
     for _ in 0..3 {
         let mut stream = handshake(server.connect().await, client.clone()).await.unwrap();
         tokio::spawn(echo(server.next().await));
-        // What a client needs to resume a session comes before anything else.
+        // Read once, so that the client receives the session tickets, which precede any data.
         stream.write_all(b"x").await.unwrap();
         stream.read_exact(&mut [0]).await.unwrap();
         kinds.extend(stream.get_ref().1.handshake_kind());
@@ -150,7 +150,7 @@ async fn a_certificate_is_shown_and_checked_each_time() {
         });
         let client = authority.client(&[version], Some((certificate, key)));
         assert_eq!(handshakes(&mut verified, client).await, [Full; 3], "{version:?}");
-        // Where nobody asks for one, nothing is lost by it.
+        // Without client verification, sessions are resumed.
         let client = authority.client(&[version], None);
         assert_eq!(
             handshakes(&mut open, client).await,

@@ -1,4 +1,4 @@
-//! Alone in its process, because it uses up all file descriptors.
+//! Accepting without free file descriptors. A separate test binary, because it exhausts them for the whole process.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -11,7 +11,7 @@ use common::Server;
 use mainstem_net::Security;
 use tokio::sync::mpsc;
 
-/// Sends each log line.
+/// Forwards log lines to a channel.
 struct Lines(mpsc::Sender<String>);
 
 impl Write for Lines {

@@ -1,4 +1,4 @@
-//! The layers without a socket: a TLS client in memory, bytes cut at random places.
+//! Tests the layers without a socket, using an in-memory TLS client and randomly split input.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -45,7 +45,7 @@ fn sent(client: &mut ClientConnection) -> Vec<u8> {
     wire
 }
 
-/// What the client reads of these records.
+/// Feeds TLS records to the client and returns the plaintext.
 fn receive(client: &mut ClientConnection, mut wire: &[u8]) -> Vec<u8> {
     let mut plain = Vec::new();
     while !wire.is_empty() {

@@ -170,7 +170,7 @@ async fn a_reload_serves_new_connections_with_the_new_certificate() {
 async fn slow_handshakes_time_out_and_hold_nobody_up() {
     let authority = Authority::new();
     let mut server = secured(&TlsConfig {
-        // Long enough for the one that is served, also on a busy machine.
+        // Long enough for the one real handshake, even on a busy machine.
         timeout_ms: 5000,
         ..authority.server()
     });

@@ -117,7 +117,7 @@ async fn deflated_messages_go_both_ways() {
 
     let message = b"PUB subject 5\r\nhello\r\n".repeat(50);
     let packed = deflate(&message);
-    // Unmasked bytes are their own mask's result for a mask of zeros.
+    // An all-zero mask leaves the payload unchanged.
     let mut frame = vec![0xc2, 0x80 | 126];
     frame.extend_from_slice(&(packed.len() as u16).to_be_bytes());
     frame.extend_from_slice(&[0; 4]);

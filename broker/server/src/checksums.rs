@@ -1,18 +1,18 @@
-//! The checksum of every record that RocksDB writes, by the processor's own instruction.
+//! Hardware-accelerated CRC-32C for the records that RocksDB writes.
 //!
-//! RocksDB has it too, but only where its compiler is told of the processor. The flags for that stand in `.cargo/config.toml`,
-//! which `cargo install --git` does not read; its tables cost 15% of the broker's processor time at 1 KiB a message. This looks
-//! at the processor when it runs. The linker puts it in the place of `rocksdb::crc32c::Extend` (see `build.rs`).
+//! RocksDB uses the CPU's instruction only if compiled with the matching target flags. Those are in `.cargo/config.toml`, which
+//! `cargo install --git` does not read, and the table-based fallback costs 15% of the broker's CPU time with 1 KiB messages.
+//! This implementation detects the CPU at run time. The linker substitutes it for `rocksdb::crc32c::Extend` (see `build.rs`).
 
 use std::slice;
 
 /// # Safety
-/// `data` begins `size` bytes that can be read.
+/// `data` must be valid for reads of `size` bytes.
 // SAFETY: the symbol replaces RocksDB's function, which has the same signature and results.
 #[unsafe(export_name = env!("CRC32C_SYMBOL"))]
 unsafe extern "C" fn extend(checksum: u32, data: *const u8, size: usize) -> u32 {
     if size == 0 {
-        // There may be no data to point to.
+        // `data` may be null.
         return checksum;
     }
     // SAFETY: the caller's contract.
@@ -26,7 +26,7 @@ mod tests {
     #[test]
     fn parts_add_up() {
         let whole = b"123456789";
-        // SAFETY: the parts are of one array, and none is read where there is nothing.
+        // SAFETY: both ranges lie within one array, and the null pointer has length 0.
         let checksum = unsafe {
             let begun = extend(0, whole.as_ptr(), 4);
             let begun = extend(begun, std::ptr::null(), 0);

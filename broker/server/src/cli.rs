@@ -1,4 +1,4 @@
-//! The command line of `mainstem`. Flags that set a key of the configuration come from its table.
+//! The `mainstem` command line. Flags that set configuration keys are generated from the table of keys.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -17,13 +17,13 @@ use crate::fixtures::Fixtures;
 use crate::manual;
 use crate::users::User;
 
-/// What to do.
+/// The parsed subcommand.
 #[derive(Debug)]
 pub enum Action {
     Serve(Serve),
     /// `mainstem bench`.
     Bench(Box<BenchArgs>),
-    /// `mainstem stream` and `mainstem kv`.
+    /// Subcommands that talk to a running broker.
     Client(Box<client::Command>),
     Doctor(Doctor),
     Fixtures(Fixtures),
@@ -43,20 +43,20 @@ pub struct Serve {
     pub mode: Mode,
 }
 
-/// What to do with the configuration.
+/// The action of `mainstem serve` on the loaded configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Run,
-    /// Check it and leave.
+    /// Validate it and exit.
     Check,
-    /// Print it and leave.
+    /// Print it and exit.
     Print,
 }
 
-/// Reads the arguments, the program's name first.
+/// Parses the arguments, of which the first is the program name.
 ///
 /// # Errors
-/// The usage is wrong: exit code 64 and what is wrong about it.
+/// A usage error, with exit code 64.
 pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
     let matches = match command().try_get_matches_from(args) {
         Ok(matches) => matches,
@@ -230,7 +230,7 @@ pub fn command() -> Command {
         )
 }
 
-/// A command with the arguments of a struct, whose documentation is for readers of the code.
+/// Builds a subcommand from the arguments in `A`. `about` replaces the struct's doc comment, which is not meant as help text.
 fn explained<A: clap::Args>(name: &'static str, about: &'static str) -> Command {
     A::augment_args(Command::new(name)).about(about).long_about(None)
 }
@@ -310,7 +310,7 @@ fn serve(matches: &ArgMatches) -> Result<Serve, Failure> {
             text: text.to_owned(),
         });
     }
-    // An empty variable is no file.
+    // An empty environment variable means no file.
     let file = matches
         .get_one::<PathBuf>("config")
         .filter(|file| !file.as_os_str().is_empty())

@@ -1,4 +1,4 @@
-//! `mainstem doctor`: looks at a store that nobody has open, and gives up what it lost if it is told to.
+//! `mainstem doctor`: checks the store of a stopped broker, and optionally discards lost data.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ pub struct Doctor {
     accept_loss: bool,
 }
 
-/// Does it, and ends with 0 where the store is whole, else with 1.
+/// Runs the command. The exit code is 0 if the store is intact or was repaired, and otherwise 1.
 pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
     let folder = &doctor.folder;
     if !folder.is_dir() {

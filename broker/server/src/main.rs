@@ -22,12 +22,12 @@ use crate::cli::{Action, Mode, Serve};
 use crate::exit::{Exit, Failure};
 use crate::start::Reload;
 
-/// Less processor time than the C library's (a tenth to a seventh of a stored message), and memory that is freed is given
-/// back after a burst. RocksDB uses it as well.
+/// jemalloc uses less CPU than the C library's allocator (a tenth to a seventh of the cost of a stored message), and returns
+/// freed memory to the OS after a burst. RocksDB uses it too.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Under this name the program is a nats-server.
+/// When invoked under this name, the binary emulates nats-server.
 const NATS_SERVER: &str = "nats-server";
 
 fn main() -> ExitCode {
@@ -86,7 +86,7 @@ fn config_failure(error: config::LoadError) -> Failure {
     }
 }
 
-/// Runs the broker to its end.
+/// Runs the broker until it exits.
 fn broker(options: Options, reload: Reload) -> Result<ExitCode, Failure> {
     let log = logging::init(&options.log).map_err(|error| match options.personality {
         Personality::NatsServer => Failure::new(Exit::General, format!("nats-server: {error}")),

@@ -1,4 +1,4 @@
-//! Completions for shells, and pages for `man`: both from the definition of the command line, and of the configuration.
+//! Shell completions and man pages, generated from the command line definition and the key table.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub struct Man {
 }
 
 impl Completions {
-    /// The script that the shell reads.
+    /// Generates the completion script.
     pub fn script(&self, mut command: Command) -> String {
         let mut script = Vec::new();
         let name = command.get_name().to_owned();

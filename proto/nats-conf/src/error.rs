@@ -1,6 +1,6 @@
 use crate::value::Position;
 
-/// Why a configuration cannot be parsed. The text is what nats-server prints.
+/// A configuration parse error. Its message is the one that nats-server prints.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The text does not follow the grammar.
@@ -9,10 +9,10 @@ pub enum Error {
     /// The file ends after a key.
     #[error("config is invalid ({at})")]
     NoValue { at: Position },
-    /// A number or a date has the right shape and no meaning.
+    /// A well-formed number or date has an invalid value.
     #[error("{reason}")]
     BadValue { at: Position, reason: String },
-    /// A `$name` that neither an enclosing block nor the environment knows.
+    /// A `$name` is defined neither in an enclosing block nor in the environment.
     #[error("variable reference for '{name}' on line {} can not be found", at.line)]
     UnknownVariable { at: Position, name: String },
     /// The value of a `$name` cannot be parsed.
@@ -35,7 +35,7 @@ pub enum Error {
     /// A file cannot be read.
     #[error("{reason}")]
     Read { reason: String },
-    /// One of [`crate::limits`] is passed.
+    /// One of the [`crate::limits`] is exceeded.
     #[error("configuration limit exceeded: {what}, at most {limit}")]
     Limit { what: &'static str, limit: usize },
 }

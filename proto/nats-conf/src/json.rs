@@ -1,5 +1,5 @@
-//! The JSON that nats-server's configuration digest (`sha256:...`) is computed over: keys sorted, no blanks, `<`,
-//! `>` and `&` escaped, a line feed at the end.
+//! Writes the canonical JSON that nats-server hashes for its configuration digest (`sha256:...`): sorted keys, no whitespace,
+//! `<`, `>` and `&` escaped, and a trailing line feed.
 
 use std::fmt::Write;
 
@@ -50,7 +50,7 @@ fn write_value(out: &mut String, value: &Value) {
     }
 }
 
-/// Very small and very large numbers have an exponent, all others have none.
+/// Uses exponent notation only for very small and very large magnitudes, like Go's JSON encoder.
 fn write_float(out: &mut String, number: f64) {
     let magnitude = number.abs();
     if magnitude != 0.0 && !(1e-6..1e21).contains(&magnitude) {

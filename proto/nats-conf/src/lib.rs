@@ -1,25 +1,24 @@
-//! Parser of nats-server's configuration grammar, as nats-server 2.14 reads it.
+//! Parser of nats-server's configuration grammar, compatible with nats-server 2.14.
 //!
-//! The grammar is close to HOCON: keys and values separated by `=`, `:` or blanks, quoted and unquoted strings,
-//! `#` and `//` comments, maps, arrays with and without commas, `$VARIABLES` looked up in the enclosing blocks and
-//! then in the environment, `include`, numbers with suffixes (`64MiB`, `1k`), raw blocks between `(` and `)`.
-//! Durations are plain strings here: what `2s` means is for the reader of the key to say.
+//! The grammar is close to HOCON: keys and values separated by `=`, `:` or whitespace, quoted and unquoted strings, `#` and `//`
+//! comments, maps, arrays with and without commas, `$VARIABLES` looked up in the enclosing blocks and then in the environment,
+//! `include`, numbers with suffixes (`64MiB`, `1k`), and raw blocks between `(` and `)`. Durations such as `2s` are plain
+//! strings, which the caller interprets.
 //!
-//! The crate does no IO: files and environment variables come from the caller's [`Source`]. Everything is bounded,
-//! see [`limits`].
+//! The crate does no I/O: files and environment variables come from the caller's [`Source`]. Resource use is bounded by
+//! [`limits`].
 //!
-//! Each value knows the file, line and column of its key, counted as nats-server counts them (the first line's
-//! columns start at 0, those of all others at 1), and an [`Error`] reads as nats-server prints it.
+//! Each value records the file, line and column of its key, counted as in nats-server (columns start at 0 on the first line, and
+//! at 1 on all others). An [`Error`] displays nats-server's message.
 //!
-//! Deliberate deviations, all where nats-server takes something it did not mean to take, or the other way round:
-//! - `]` ends a number (`[1]` is an array of one number; nats-server reads on to the next blank).
-//! - A number whose suffix is unknown (`1kbb`) or that overflows with its suffix is an error instead of ignored or
+//! Deliberate deviations, where nats-server accepts or refuses input by accident:
+//! - `]` ends a number (`[1]` is an array of one number; nats-server reads on to the next whitespace).
+//! - A number with an unknown suffix (`1kbb`), or that overflows with its suffix, is an error instead of being ignored or
 //!   wrapped.
-//! - The `)` that ends a raw block is not part of it, also when the file ends right there.
-//! - An array that the file's end cuts off is an error, keys and values must be UTF-8, and only ASCII digits are
-//!   digits.
+//! - The `)` that ends a raw block is never part of it, even at the end of the file.
+//! - An unterminated array is an error, keys and values must be UTF-8, and only ASCII digits count as digits.
 //! - A leading byte order mark is ignored, and a file with only CR line endings is read as if they were LF.
-//! - What passes [`limits`] is an error; nats-server crashes on an include that includes itself.
+//! - Exceeding [`limits`] is an error; nats-server crashes on a file that includes itself.
 
 mod error;
 mod json;
@@ -37,12 +36,12 @@ pub use error::Error;
 pub use source::{NoSource, Source};
 pub use value::{Map, Node, Position, Value};
 
-/// Parses the file at `path`, which `source` reads, with all that it includes.
+/// Parses the file at `path` and its includes, reading them from `source`.
 pub fn parse_file(path: &str, source: &dyn Source) -> Result<Map, Error> {
     parser::Session::new(source).parse_file(path, 0)
 }
 
-/// Parses `text`; errors and positions call it `path`, and includes are looked up beside it.
+/// Parses `text`. `path` appears in errors and positions, and includes are resolved relative to its directory.
 pub fn parse_bytes(text: &[u8], path: &str, source: &dyn Source) -> Result<Map, Error> {
     parser::Session::new(source).parse_bytes(text, path, 0)
 }

@@ -1,12 +1,12 @@
-//! What one parse may take in and build.
+//! Resource limits for parsing one configuration.
 
-/// Bytes of all files together.
+/// Maximum total size of all files.
 pub const MAX_INPUT_BYTES: usize = 32 << 20;
-/// Files, the first one and all includes.
+/// Maximum number of files, counting the main file and all includes.
 pub const MAX_FILES: usize = 1024;
-/// How deep includes, and variables whose value is parsed, may stand in each other.
+/// Maximum nesting depth of includes and environment variable expansions.
 pub const MAX_INCLUDE_DEPTH: usize = 16;
-/// How deep maps and arrays may stand in each other.
+/// Maximum nesting depth of maps and arrays.
 pub const MAX_NESTING: usize = 128;
-/// Bytes that variables may copy, all references together.
+/// Maximum total bytes copied by variable references.
 pub const MAX_COPIED_BYTES: usize = 64 << 20;

@@ -1,4 +1,4 @@
-//! Whole numbers with a suffix, floats and dates: shape is the lexer's, meaning is here.
+//! Converts scanned integers (with suffixes), floats and dates to values. The lexer has already checked their syntax.
 
 /// `8k` is 8,000; `8kb`, `8ki` and `8kib` are 8,192; the same with m, g, t, p and e, in any case.
 pub(crate) fn integer(text: &str) -> Result<i64, String> {
@@ -33,7 +33,7 @@ pub(crate) fn float(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Checks that `text`, which has the shape `2006-01-02T15:04:05Z`, is a day and a time that exist.
+/// Checks that `text`, in the form `2006-01-02T15:04:05Z`, is a valid date and time.
 pub(crate) fn datetime(text: &str) -> Result<(), String> {
     let part = |from: usize, to: usize| text.get(from..to).and_then(|digits| digits.parse::<u32>().ok());
     let exists = || {

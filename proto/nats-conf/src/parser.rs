@@ -1,4 +1,4 @@
-//! Items to maps, arrays and values: variables, includes and what a key belongs to.
+//! The parser: builds maps, arrays and values from tokens, and resolves variables and includes.
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ const BCRYPT_PREFIX: &str = "2a$";
 /// Key under which the value of an environment variable is parsed.
 const VARIABLE_KEY: &str = "pk";
 
-/// What all files of one parse share.
+/// State shared by all files of one configuration.
 pub(crate) struct Session<'s> {
     source: &'s dyn Source,
     files: usize,
     input_bytes: usize,
     copied_bytes: usize,
-    /// Environment variables whose value is being parsed, to see one that refers to itself.
+    /// Environment variables currently being expanded, for cycle detection.
     open_variables: Vec<String>,
 }
 
@@ -69,19 +69,19 @@ fn within(what: &'static str, used: usize, limit: usize) -> Result<(), Error> {
     }
 }
 
-/// What a value is put into.
+/// An open map or array that receives values.
 enum Context {
     Map(Map),
     Array(Vec<Node>),
 }
 
-/// A key that waits for its value.
+/// A key whose value has not been parsed yet.
 struct Key {
     name: String,
     at: Position,
 }
 
-/// The parse of one file.
+/// Parser state for one file.
 struct Parser<'a, 's> {
     session: &'a mut Session<'s>,
     file: Arc<str>,
@@ -119,7 +119,7 @@ impl<'a, 's> Parser<'a, 's> {
             if item.kind == ItemKind::End {
                 return self.finish(&item, ends_in_key);
             }
-            // A last brace too many is taken for a key and allowed, as in JSON that was wrapped.
+            // A surplus closing brace at the end is scanned as a key; accept it, for JSON-style files.
             ends_in_key = item.kind == ItemKind::Key && item.text != "}";
             self.take(item)?;
         }
@@ -203,7 +203,7 @@ impl<'a, 's> Parser<'a, 's> {
         }
     }
 
-    /// Puts a value into the innermost map or array. In a map it stands where its key stands.
+    /// Adds a value to the innermost map or array. In a map, the value takes the position of its key.
     fn put(&mut self, mut node: Node) -> Result<(), Error> {
         match self.contexts.last_mut() {
             Some(Context::Array(nodes)) => nodes.push(node),
@@ -250,7 +250,7 @@ impl<'a, 's> Parser<'a, 's> {
         }
     }
 
-    /// The value of an environment variable, read as if it stood in the file.
+    /// Parses the value of an environment variable as if it were written in the file.
     fn value_from_environment(&mut self, name: &str) -> Result<Option<Value>, Error> {
         if self.session.open_variables.iter().any(|open| open == name) {
             return Err(Error::VariableCycle { name: name.into() });
@@ -265,7 +265,7 @@ impl<'a, 's> Parser<'a, 's> {
         Ok(parsed?.get(VARIABLE_KEY).map(|node| node.value.clone()))
     }
 
-    /// Puts all that another file says into the innermost map.
+    /// Merges the entries of an included file into the innermost map.
     fn include(&mut self, name: &str, at: Position) -> Result<(), Error> {
         let path = beside(&self.file, name);
         let included = self
@@ -296,7 +296,7 @@ fn is_on(text: &str) -> bool {
         .any(|word| text.eq_ignore_ascii_case(word))
 }
 
-/// Path of an include: always below the folder of the file that names it, even when it starts with `/`.
+/// Resolves an include path relative to the including file's directory, even if it starts with `/`.
 fn beside(file: &str, name: &str) -> String {
     let folder = Path::new(file).parent().unwrap_or(Path::new(""));
     let mut path = PathBuf::new();

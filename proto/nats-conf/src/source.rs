@@ -1,16 +1,16 @@
 use std::path::Path;
 
-/// Where a parse gets files and environment variables from.
+/// Provides files and environment variables to the parser.
 pub trait Source {
-    /// Reads a whole file. The error text is shown as it is, so it should name the file
-    /// (`open a.conf: no such file or directory`).
+    /// Reads an entire file. The error text is shown verbatim, so it should name the file (`open a.conf: no such file or
+    /// directory`).
     fn read(&self, path: &Path) -> Result<Vec<u8>, String>;
 
     /// The value of an environment variable.
     fn variable(&self, name: &str) -> Option<String>;
 }
 
-/// No files and no environment.
+/// A [`Source`] without files or environment variables.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoSource;
 

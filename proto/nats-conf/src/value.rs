@@ -2,8 +2,8 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// A place in a file, counted as nats-server counts: lines from 1, columns from 0 on the first line and from 1 on
-/// all others.
+/// A position in a file, counted as in nats-server: lines start at 1; columns start at 0 on the first line and at 1 on all
+/// others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     /// Path as given to the parser; empty for text that came from no file.
@@ -18,34 +18,34 @@ impl fmt::Display for Position {
     }
 }
 
-/// A value and where it stands.
+/// A value and its position.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     pub value: Value,
-    /// In a map, where the key stands; in an array, where the value stands (a map or an array: where it ends).
+    /// In a map, the position of the key. In an array, that of the value, or of its end if it is a map or an array.
     pub at: Position,
-    /// The key was used as a `$variable`, so it need not be a key that anyone knows.
+    /// The key was referenced as a `$variable`, so it need not be a known setting.
     pub is_variable: bool,
-    /// The value is that of a `$variable`.
+    /// The value came from a `$variable`.
     pub is_from_variable: bool,
 }
 
-/// A value as the grammar tells them apart.
+/// A parsed value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     String(String),
     Bool(bool),
-    /// A whole number, its suffix applied.
+    /// An integer, multiplied by its suffix.
     Integer(i64),
     Float(f64),
-    /// A date and time in full Zulu form, checked: `2006-01-02T15:04:05Z`.
+    /// A validated UTC date and time, such as `2006-01-02T15:04:05Z`.
     Datetime(String),
     Array(Vec<Node>),
     Map(Map),
 }
 
 impl Value {
-    /// Rough size in memory, to bound what variables may copy.
+    /// Approximate size in memory, used to limit copying by variables.
     pub(crate) fn size_bytes(&self) -> usize {
         let own = size_of::<Node>();
         match self {
@@ -62,7 +62,7 @@ impl Value {
     }
 }
 
-/// Keys and values in the order in which the keys were first seen. A key that comes again replaces its value.
+/// A map in insertion order. A repeated key replaces the earlier value and keeps its index.
 #[derive(Clone, Debug, Default)]
 pub struct Map {
     entries: Vec<(String, Node)>,
@@ -78,7 +78,7 @@ impl Map {
         self.entries.is_empty()
     }
 
-    /// The value of exactly this key (nats-server's readers ignore case; a reader here has to do so itself).
+    /// Case-sensitive lookup. nats-server ignores the case of settings, so callers must do that themselves.
     pub fn get(&self, key: &str) -> Option<&Node> {
         self.places.get(key).map(|&place| &self.entries[place].1)
     }

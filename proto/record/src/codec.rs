@@ -1,24 +1,24 @@
-//! Small pieces: integers of variable length, and bytes with their length before them.
+//! Encoding primitives: fixed-width integers, varints and length-prefixed bytes.
 
-/// The input ends where more was announced, or a number is longer than it can be.
+/// The input ended early, or a varint is too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unexpected end of data")]
 pub struct Truncated;
 
-/// Appends to a buffer.
+/// Appends encoded values to a buffer.
 pub trait Writer {
     fn put_u8(&mut self, value: u8);
     /// Little-endian.
     fn put_u32(&mut self, value: u32);
     /// Little-endian.
     fn put_u64(&mut self, value: u64);
-    /// Seven bits a byte, least significant first.
+    /// Unsigned LEB128: seven bits per byte, least significant first.
     fn put_varint(&mut self, value: u64);
-    /// The sign in the lowest bit, so that small negative numbers are short as well.
+    /// Zigzag varint: the sign is in the lowest bit, so small negative numbers are short too.
     fn put_signed(&mut self, value: i64) {
         self.put_varint(((value << 1) ^ (value >> 63)) as u64);
     }
-    /// Length, then the bytes.
+    /// A varint length, then the bytes.
     fn put_bytes(&mut self, bytes: &[u8]);
 }
 
@@ -49,7 +49,7 @@ impl Writer for Vec<u8> {
     }
 }
 
-/// Takes from the front of a slice what a [`Writer`] wrote.
+/// Decodes the values that a [`Writer`] wrote from the front of a slice.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -60,7 +60,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
-    /// What is not taken yet.
+    /// The unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }

@@ -1,9 +1,9 @@
-//! Entries: batches of commands.
+//! Log entries: batches of commands.
 //!
-//! `[version u8][flags u8][0 u16][count u32][timestamp ns u64][commands ...][offsets: count x u32]`, little-endian; an
-//! offset is where a command begins, counted from the start of the entry. A command is its kind, one byte, and a body.
-//! It ends where the next one begins; one of no bytes was left out by [`strip`]. Commands are known by their *ordinal*, which
-//! stripping does not change.
+//! The layout is `[version u8][flags u8][0 u16][count u32][timestamp ns u64][commands ...][offsets: count x u32]`,
+//! little-endian. Each offset is the start of a command, relative to the start of the entry. A command is a one-byte kind and a
+//! body, and ends where the next one starts. An empty command was removed by [`strip`]. A command is addressed by its *ordinal*,
+//! which stripping does not change.
 
 use std::ops::Range;
 
@@ -14,10 +14,10 @@ const HEADER_BYTES: usize = 16;
 const OFFSET_BYTES: usize = 4;
 const ROOM_BYTES: usize = 32;
 
-/// Bytes of an entry besides its commands: so many, and four for each command.
+/// Fixed overhead of an entry. Each command adds four more bytes for its offset.
 pub const ENTRY_OVERHEAD: usize = HEADER_BYTES;
 
-/// Why bytes are not an entry.
+/// An entry decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEntry {
     #[error("unknown entry version {0}")]
@@ -34,12 +34,12 @@ pub struct EntryBuilder {
 }
 
 impl EntryBuilder {
-    /// The timestamp is that of all messages in the entry, in nanoseconds since the Unix epoch.
+    /// Starts an entry. The timestamp, in nanoseconds since the Unix epoch, applies to all its messages.
     pub fn new(timestamp_ns: u64) -> Self {
         Self::with_capacity(timestamp_ns, 0)
     }
 
-    /// The same, with room for that many bytes of commands.
+    /// Like [`new`](Self::new), with capacity for `bytes` bytes of commands.
     pub fn with_capacity(timestamp_ns: u64, bytes: usize) -> Self {
         let mut buffer = Vec::with_capacity(HEADER_BYTES + bytes);
         buffer.resize(HEADER_BYTES, 0);
@@ -56,7 +56,7 @@ impl EntryBuilder {
         self.push_with(|out| out.extend_from_slice(command));
     }
 
-    /// Adds commands that stand one after the other. `ends`: where each of them ends.
+    /// Adds concatenated commands. `ends` yields the end offset of each within `commands`.
     pub fn push_all(&mut self, commands: &[u8], ends: impl IntoIterator<Item = u32>) {
         let start = self.bytes.len() as u32;
         let mut from = start;
@@ -73,7 +73,7 @@ impl EntryBuilder {
         encode(&mut self.bytes);
     }
 
-    /// Commands so far.
+    /// Number of commands added so far.
     pub fn count(&self) -> usize {
         self.offsets.len()
     }
@@ -82,12 +82,13 @@ impl EntryBuilder {
         self.offsets.is_empty()
     }
 
-    /// Bytes that the entry has if it ends here.
+    /// Size of the entry if it were finished now.
     pub fn entry_bytes(&self) -> usize {
         self.bytes.len() + self.offsets.len() * OFFSET_BYTES
     }
 
-    /// The entry. Its buffer has a little room behind it, for what a log puts there.
+    /// Returns the encoded entry. Its buffer has `SPARE_CAPACITY_BYTES` to spare, so that the log can append to it without
+    /// reallocating.
     pub fn finish(mut self) -> Bytes {
         self.bytes[4..8].copy_from_slice(&(self.offsets.len() as u32).to_le_bytes());
         self.bytes
@@ -99,12 +100,12 @@ impl EntryBuilder {
     }
 }
 
-/// Finds commands in an entry.
+/// Random access to the commands of an encoded entry.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryReader<'a> {
     bytes: &'a [u8],
     count: usize,
-    /// Where the offsets begin.
+    /// Position of the offset table.
     table: usize,
 }
 
@@ -126,7 +127,7 @@ impl<'a> EntryReader<'a> {
         Ok(Self { bytes, count, table })
     }
 
-    /// Commands, those that were left out included.
+    /// Number of commands, including stripped ones.
     pub fn count(&self) -> usize {
         self.count
     }
@@ -137,7 +138,7 @@ impl<'a> EntryReader<'a> {
         u64::from_le_bytes(bytes)
     }
 
-    /// Where in the entry a command is. Empty: it was left out. `None`: there is none.
+    /// The byte range of a command: empty if it was stripped, `None` if the ordinal or its offsets are out of range.
     #[inline]
     pub fn range(&self, ordinal: usize) -> Option<Range<usize>> {
         let from = self.offset(ordinal)?;
@@ -145,7 +146,7 @@ impl<'a> EntryReader<'a> {
         (from >= HEADER_BYTES && from <= to && to <= self.table).then_some(from..to)
     }
 
-    /// A command. Empty: it was left out. `None`: there is none.
+    /// The bytes of a command: empty if it was stripped, `None` if the ordinal or its offsets are out of range.
     #[inline]
     pub fn command(&self, ordinal: usize) -> Option<&'a [u8]> {
         self.range(ordinal).map(|range| &self.bytes[range])
@@ -162,7 +163,7 @@ impl<'a> EntryReader<'a> {
     }
 }
 
-/// The entry without the commands that `is_needed` does not want; `None`: it wants none.
+/// Rebuilds an entry with only the commands that `is_needed` accepts, preserving ordinals. Returns `None` if it accepts none.
 pub fn strip(
     entry: &[u8],
     mut is_needed: impl FnMut(usize, &[u8]) -> bool,

@@ -1,11 +1,11 @@
-//! Header blocks: finding a value, adding lines, replacing the status line. Blocks are the bytes from `NATS/1.0` to the
-//! empty line, as they travel.
+//! NATS header blocks: finding a value, appending lines and removing the status. A block is the wire form, from `NATS/1.0` to
+//! the empty line.
 
 /// First line of a block without a status.
 const PLAIN: &[u8] = b"NATS/1.0\r\n";
 const LINE_END: &[u8] = b"\r\n";
 
-/// The lines of a block behind its first: name and value without the blanks before it.
+/// Iterates over the headers after the first line, as name and value. Leading spaces are removed from the value.
 pub fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     split_lines(block).skip(1).filter_map(|line| {
         let colon = line.iter().position(|&byte| byte == b':')?;
@@ -25,13 +25,13 @@ fn split_lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The first value of this name that is not empty; names are compared as they are, as nats-server does.
+/// Returns the first value of header `name`, or `None` if it is absent or empty. Names are case-sensitive, as in nats-server.
 pub fn value<'a>(block: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let (_, value) = lines(block).find(|(found, _)| *found == name.as_bytes())?;
     (!value.is_empty()).then_some(value)
 }
 
-/// A decimal number as nats-server reads it in headers: anything else is the largest there is, which matches nothing.
+/// Parses a decimal header value as nats-server does. Invalid input yields `u64::MAX`, which matches no sequence.
 pub fn number(value: &[u8]) -> u64 {
     let text = std::str::from_utf8(value).unwrap_or_default();
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -41,7 +41,7 @@ pub fn number(value: &[u8]) -> u64 {
         .map_or(u64::MAX, |number| number as u64)
 }
 
-/// Length of the block's first line with its end, if it carries a status that is not to be stored.
+/// Length of the block's first line, including its CRLF, if that line has a status. A status must not be stored.
 pub fn status_len(block: &[u8]) -> Option<usize> {
     if block.starts_with(PLAIN) {
         return None;
@@ -52,7 +52,7 @@ pub fn status_len(block: &[u8]) -> Option<usize> {
         .map(|end| end + 2)
 }
 
-/// The block without its status: nothing where no line is left.
+/// Returns the block without its status, or an empty block if no header remains. `None` if it has no status.
 pub fn without_status(block: &[u8]) -> Option<Vec<u8>> {
     let rest = &block[status_len(block)?..];
     if rest == LINE_END || rest.is_empty() {
@@ -61,7 +61,7 @@ pub fn without_status(block: &[u8]) -> Option<Vec<u8>> {
     Some([PLAIN, rest].concat())
 }
 
-/// Writes a block: one that is there already and grows, or a new one.
+/// Builds a header block, either from scratch or by extending an existing one.
 pub struct Builder {
     block: Vec<u8>,
 }

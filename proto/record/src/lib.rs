@@ -1,8 +1,8 @@
-//! The form in which messages and commands are kept and sent between nodes.
+//! Encoding of the messages and commands that are stored and sent between nodes.
 //!
-//! An [entry](EntryReader) is what a group's log holds: a batch of commands with one timestamp. A command that
-//! publishes holds a [`Record`]: the message. Both carry a version. Owns the bytes; must never know what a command does,
-//! and nothing of a protocol but its number.
+//! An [entry](EntryReader) in a group's log is a batch of commands with one timestamp. A publish command contains a [`Record`],
+//! which is the message. Both are versioned. This crate owns the byte layout; it must never know what a command does, or
+//! anything about a protocol except its number.
 
 mod codec;
 mod entry;

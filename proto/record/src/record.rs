@@ -1,8 +1,12 @@
-//! Records: messages as they are stored, whatever protocol they came by.
+//! Records: the stored form of a message, for every protocol.
 //!
-//! `[version u8][form u8]`, then by form: *native* `[origin u8][subject][headers][properties][payload ...]`; *batch*
-//! `[origin u8][messages varint][subject][properties][data ...]`; *reference* `[index varint][ordinal varint]`. Parts in
-//! brackets have their length before them; the last one goes to the end.
+//! A record starts with `[version u8][form u8]`, followed by one of:
+//!
+//! - native: `[origin u8][subject][headers][properties][payload ...]`
+//! - batch: `[origin u8][messages varint][subject][properties][data ...]`
+//! - reference: `[index varint][ordinal varint]`
+//!
+//! Fields without a type are length-prefixed; a field with `...` extends to the end.
 
 use crate::codec::{Reader, Truncated, Writer};
 
@@ -11,7 +15,7 @@ const NATIVE: u8 = 1;
 const BATCH: u8 = 2;
 const REFERENCE: u8 = 3;
 
-/// Why bytes are not a record.
+/// A record decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRecord {
     #[error("unknown record version {0}")]
@@ -22,7 +26,7 @@ pub enum InvalidRecord {
     Truncated(#[from] Truncated),
 }
 
-/// The protocol that a message came by. Others than those named are kept as they are.
+/// The protocol by which a message was published. Unknown values are preserved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin(pub u8);
 
@@ -39,34 +43,35 @@ impl Origin {
 pub struct Native<'a> {
     pub origin: Origin,
     pub subject: &'a [u8],
-    /// A block of headers as NATS writes them, with its first line; empty: none.
+    /// A NATS header block, including its first line; empty if there are no headers.
     pub headers: &'a [u8],
-    /// What the origin knows of the message and headers can not say, in the origin's own form.
+    /// Protocol-specific attributes that headers cannot express, in the origin protocol's own encoding.
     pub properties: &'a [u8],
     pub payload: &'a [u8],
 }
 
-/// Messages that are kept whole, as their origin wrote them. They take `messages` sequences.
+/// Several messages stored as one unit, in the origin protocol's encoding. They occupy `messages` sequence numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Batch<'a> {
     pub origin: Origin,
     pub messages: u32,
     pub subject: &'a [u8],
-    /// Empty; or, where it was written anew without messages that were removed, how long `data` was at first, as a varint.
+    /// Empty, unless the batch was rewritten without its removed messages. It then holds the original length of `data` as a
+    /// varint.
     pub properties: &'a [u8],
     pub data: &'a [u8],
 }
 
-/// A record of the same group that is stored already.
+/// A pointer to a record already stored in the same Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reference {
-    /// Its entry.
+    /// Log index of the entry that holds the record.
     pub index: u64,
-    /// Its place in the entry.
+    /// Ordinal of the record's command within that entry.
     pub ordinal: u32,
 }
 
-/// What is stored of a publish.
+/// The stored form of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
     Native(Native<'a>),
@@ -75,7 +80,7 @@ pub enum Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Appends the record.
+    /// Appends the encoded record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(VERSION);
         match self {
@@ -89,7 +94,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Reads a record that goes to the end of `bytes`.
+    /// Decodes a record that extends to the end of `bytes`.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, InvalidRecord> {
         let mut reader = Reader::new(bytes);
@@ -120,7 +125,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Sequences that it takes.
+    /// Number of sequence numbers that the record occupies.
     pub fn messages(&self) -> u32 {
         match self {
             Self::Batch(batch) => batch.messages.max(1),
@@ -130,7 +135,8 @@ impl<'a> Record<'a> {
 }
 
 impl Native<'_> {
-    /// As [`properties`](Self::properties), exempts the headers from the 64 KiB limit of streams. Requires format 4.
+    /// A value for [`properties`](Self::properties) that exempts the headers from the 64 KiB limit of streams. Requires format
+    /// 4.
     pub const LONG_HEADERS: &'static [u8] = &[1];
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -144,7 +150,7 @@ impl Native<'_> {
 }
 
 impl Batch<'_> {
-    /// How long its data was when it was stored: that is what counts for it, on every replica.
+    /// The length of `data` when the batch was first stored. Every replica uses it for accounting, even after a rewrite.
     pub fn first_bytes(&self) -> usize {
         Reader::new(self.properties)
             .varint()

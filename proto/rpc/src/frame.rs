@@ -1,4 +1,5 @@
-//! The one message that is not generated: a generated `bytes` field is contiguous, which would cost a copy of every payload.
+//! `Frame`, the only protobuf message that is implemented by hand. A generated `bytes` field is contiguous, which would cost a
+//! copy of every payload.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{
@@ -6,10 +7,10 @@ use prost::encoding::{
 };
 use prost::{DecodeError, Message};
 
-/// The largest body.
+/// Maximum size of a frame body.
 pub const MAX_BODY_BYTES: usize = 128 << 20;
 
-/// Bytes in pieces that are sent one behind the other: what is made of several buffers need not be copied into one.
+/// A frame body made of several buffers that are sent consecutively, so that they need not be copied into one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Body {
     pieces: Vec<Bytes>,
@@ -25,7 +26,7 @@ impl Body {
         self.len() == 0
     }
 
-    /// The pieces as one. Copied, if there are several.
+    /// Returns the body as one buffer, copying only if there are several pieces.
     pub fn into_bytes(mut self) -> Bytes {
         if self.pieces.len() <= 1 {
             return self.pieces.pop().unwrap_or_default();

@@ -53,7 +53,7 @@ fn the_bytes_are_protobuf_as_others_write_it() {
     };
     let bytes = [0x0a, 10, 0x08, 1, 0x12, 1, b'c', 0x18, 0xac, 0x02, 0x28, 2];
     assert_eq!(sent.encode_to_vec(), bytes);
-    // As a node sends it that knows of no levels.
+    // A node that predates format versions sends these same bytes.
     assert_eq!(Frames::decode(&bytes[..]).unwrap(), sent);
 }
 

@@ -1,4 +1,4 @@
-//! Limits on the depth and the work of traversals, and their failures.
+//! Depth and work limits for schema and data traversals, and the mismatch errors that they produce.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -9,18 +9,18 @@ use serde_json::Value;
 
 use crate::Error;
 
-/// Costs are in bytes allocated or scanned. This is the cost of visiting one node.
+/// Cost of visiting one node. Costs are measured in bytes allocated or scanned.
 pub const STEP: usize = 32;
 /// The cost of a nonempty JSON object or Protobuf message: one B-tree node.
 pub const OBJECT: usize = 768;
-/// Nesting of data. Callers serialize and drop values recursively, on ordinary stacks.
+/// Maximum nesting depth of data. Callers serialize and drop values recursively, on ordinary stacks.
 pub const MAX_DATA_DEPTH: usize = 100;
 const MAX_DEPTH: usize = 600;
 const BASE: usize = 1 << 20;
 const PER_INPUT_BYTE: usize = 4096;
 const MAX: usize = 256 << 20;
 
-/// Why data does not match a schema, or a reader a writer.
+/// The reason and path at which data fails to match a schema, or a reader schema fails to match a writer schema.
 #[derive(Clone, Debug)]
 pub struct Mismatch {
     path: String,
@@ -63,14 +63,15 @@ impl fmt::Display for Mismatch {
     }
 }
 
-/// Exhaustion is permanent, so a traversal that backtracks over it fails quickly, and [`check`](Self::check) reports it.
+/// The remaining work and current depth of one operation. Exhaustion is permanent, so a traversal that backtracks after it fails
+/// quickly, and [`check`](Self::check) reports it.
 pub struct Budget {
     left: Cell<usize>,
     depth: Cell<usize>,
 }
 
 impl Budget {
-    /// Grows with the input, so that a small record cannot cost as much as a large one.
+    /// Creates a budget proportional to the input size, so that a small record cannot cost as much as a large one.
     pub fn for_input(bytes: usize) -> Self {
         Self {
             left: Cell::new(BASE + bytes.saturating_mul(PER_INPUT_BYTE).min(MAX)),
@@ -107,7 +108,7 @@ impl Budget {
         self.spend(if is_within { 0 } else { usize::MAX })
     }
 
-    /// Runs one level of a recursion. A failure costs extra, for its message.
+    /// Runs one level of a recursion. A failure is also charged for its message.
     pub fn descend<T>(&self, step: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
         let depth = self.depth.get();
         self.spend(if depth < MAX_DEPTH { STEP } else { usize::MAX })?;
@@ -120,7 +121,7 @@ impl Budget {
         outcome
     }
 
-    /// The first success, or else the failure that got deepest.
+    /// Returns the first success, or else the failure with the longest path.
     pub fn any<T>(&self, attempts: impl Iterator<Item = Outcome<T>>, reason: &str) -> Outcome<T> {
         let mut deepest: Option<Mismatch> = None;
         for attempt in attempts {
@@ -140,14 +141,15 @@ impl Budget {
         self.spend(0).map_err(|_| Error::TooComplex)
     }
 
-    /// The result of a conversion.
+    /// Turns a conversion's outcome into its result. An exhausted budget takes precedence over a mismatch.
     pub fn finish<T>(&self, outcome: Outcome<T>) -> Result<T, Error> {
         self.check()?;
         outcome.map_err(|mismatch| Error::InvalidData(mismatch.to_string()))
     }
 }
 
-/// Results for pairs of possibly recursive types. A pair is assumed to be compatible while it is being compared.
+/// Memoized comparison results for pairs of possibly recursive types. A pair is assumed to be compatible while it is being
+/// compared.
 #[derive(Default)]
 pub struct Memo<K> {
     outcomes: RefCell<HashMap<K, Outcome>>,
@@ -165,7 +167,7 @@ impl<K: Copy + Eq + Hash> Memo<K> {
             self.assumed.borrow_mut().push(pair);
             self.outcomes.borrow_mut().insert(pair, Ok(()));
             compare().inspect_err(|mismatch| {
-                // Later successes may rest on the assumption that has just failed.
+                // Discard the results recorded since: they may depend on the assumption that has just failed.
                 let mut outcomes = self.outcomes.borrow_mut();
                 for assumed in self.assumed.borrow_mut().drain(mark..) {
                     outcomes.remove(&assumed);

@@ -20,13 +20,13 @@ use serde_json::Value;
 use self::budget::Budget;
 pub use self::wire::{Guid, SchemaId, schema_id};
 
-/// The longest schema text.
+/// Maximum size of a schema's text.
 pub const MAX_SCHEMA_BYTES: usize = 1 << 20;
-/// The total length of a schema's dependencies.
+/// Maximum total size of a schema's dependencies.
 pub const MAX_DEPENDENCY_BYTES: usize = 4 << 20;
 /// A stack of this size suffices for any input.
 pub const STACK_SIZE: usize = 32 << 20;
-/// Qualified names repeat their prefix, so long ones would multiply a schema's size.
+/// Maximum length of a name. Qualified names repeat their prefix, so long ones would multiply a schema's size.
 const MAX_NAME_BYTES: usize = 512;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -92,7 +92,7 @@ fn invalid(reason: impl fmt::Display) -> Error {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Policy {
-    /// An open object may already hold any value under a new property's name.
+    /// Adding a property to an open object is incompatible, because old data may hold any value under that name.
     #[default]
     Strict,
     /// Optional properties may be added and removed.
@@ -116,8 +116,8 @@ enum Parsed {
 }
 
 impl Schema {
-    /// `dependencies` is transitive, and lists each schema after those that it uses. Protobuf is `.proto` text or a base64
-    /// `FileDescriptorProto`.
+    /// Parses a schema. `dependencies` must be transitive, and list each schema after those that it uses. A Protobuf schema is
+    /// `.proto` text or a base64 `FileDescriptorProto`.
     pub fn parse(format: Format, text: &str, dependencies: &[Dependency]) -> Result<Self, Error> {
         let dependency_bytes: usize = dependencies.iter().map(|dependency| dependency.text.len()).sum();
         if text.len() > MAX_SCHEMA_BYTES || dependency_bytes > MAX_DEPENDENCY_BYTES {
@@ -186,7 +186,7 @@ impl Schema {
         self.names.first().map(String::as_str)
     }
 
-    /// The names of all record types that data can have.
+    /// The names of all record types that this schema's data can have.
     pub fn names(&self) -> &[String] {
         &self.names
     }
@@ -199,7 +199,7 @@ impl Schema {
         }
     }
 
-    /// An estimate for bounding caches.
+    /// Estimated memory use, for bounding caches.
     pub fn memory_bytes(&self) -> usize {
         match &self.parsed {
             Parsed::Avro(_) => 1024 + 64 * self.source_bytes,
@@ -210,7 +210,7 @@ impl Schema {
         }
     }
 
-    /// The first reason why this schema cannot read data written with `writer`.
+    /// Returns the first reason why this schema cannot read data written with `writer`, or `None` if it can.
     pub fn incompatibility(&self, writer: &Self, policy: Policy) -> Result<Option<String>, Error> {
         let budget = Budget::for_input(self.source_bytes + writer.source_bytes);
         let outcome = match (&self.parsed, &writer.parsed) {
@@ -225,7 +225,7 @@ impl Schema {
         Ok(outcome.err().map(|mismatch| mismatch.to_string()))
     }
 
-    /// Converts JSON to Confluent's wire format. Avro takes its JSON encoding, and also bare union values and omitted fields
+    /// Converts JSON to Confluent's wire format. Avro accepts its JSON encoding, and also bare union values and omitted fields
     /// that have defaults. Protobuf uses the first message.
     pub fn encode(&self, id: u32, value: &Value) -> Result<Vec<u8>, Error> {
         self.encode_message(id, None, value)
@@ -254,7 +254,7 @@ impl Schema {
     }
 }
 
-/// serde_json limits nesting to 128 levels, and sorts keys.
+/// Parses a schema document. serde_json limits nesting to 128 levels, and sorts keys.
 fn parse_json(text: &str) -> Result<Value, Error> {
     serde_json::from_str(text).map_err(invalid)
 }

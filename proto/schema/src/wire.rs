@@ -7,7 +7,7 @@ use crate::budget::{Outcome, mismatch};
 
 pub type Guid = u128;
 
-/// How a record, or its `__key_schema_id` or `__value_schema_id` header, names a schema.
+/// A schema reference in a record, or in its `__key_schema_id` or `__value_schema_id` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SchemaId {
     Id(u32),
@@ -15,7 +15,7 @@ pub enum SchemaId {
 }
 
 impl SchemaId {
-    /// Also returns the rest of the data.
+    /// Parses the magic byte and ID, and returns the ID with the rest of the data.
     pub fn split(framed: &[u8]) -> Result<(Self, &[u8]), Error> {
         let parts = match framed {
             [0, rest @ ..] => rest
@@ -55,7 +55,7 @@ pub fn take_zigzag(data: &mut &[u8]) -> Outcome<i64> {
     Ok((raw >> 1) as i64 ^ -((raw & 1) as i64))
 }
 
-/// A length or an index.
+/// Reads a non-negative zigzag varint: a length or an index.
 pub fn take_size(data: &mut &[u8]) -> Outcome<usize> {
     usize::try_from(take_zigzag(data)?).map_err(|_| mismatch("negative length or index"))
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 const MICROSECOND: u64 = 1_000;
 const MILLISECOND: u64 = 1_000 * MICROSECOND;
-/// Nanoseconds of a second.
+/// One second in nanoseconds.
 pub const SECOND: i64 = 1_000_000_000;
 const MINUTE: u64 = 60 * SECOND as u64;
 const HOUR: u64 = 60 * MINUTE;
 
-/// Nanoseconds of a Go duration, or Go's words on what is wrong with it.
+/// Parses a Go duration into nanoseconds. Errors use Go's wording.
 pub fn parse(text: &str) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let negative = text.starts_with('-');
@@ -71,7 +71,7 @@ fn split_term(rest: &str) -> (&str, &str, &str) {
     (number, unit, after)
 }
 
-/// Digits, at most one point, digits.
+/// Returns the length of the leading decimal number: digits with at most one point.
 fn number_len(text: &str) -> usize {
     let is_not_digit = |c: char| !c.is_ascii_digit();
     let whole = text.find(is_not_digit).unwrap_or(text.len());
@@ -102,13 +102,13 @@ fn scaled(number: &str, unit_ns: u64) -> Option<u64> {
         .checked_add((fraction * unit_ns as f64) as u64)
 }
 
-/// As Go prints a duration: `2m0s`, `1.5s`, `300ms`.
+/// Formats a duration as Go does: `2m0s`, `1.5s`, `300ms`.
 pub fn show(ns: i64) -> String {
     let sign = if ns < 0 { "-" } else { "" };
     sign.to_owned() + &format(Duration::from_nanos(ns.unsigned_abs()))
 }
 
-/// A duration with its largest unit at most a second: `741µs`, `5.52203ms`, `2.5s`; from a minute on `1m0.5s`.
+/// Formats a duration like Go's `Duration.String`: `741µs`, `5.52203ms`, `2.5s`, `1m0.5s`.
 pub fn format(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     match nanos {
@@ -141,7 +141,7 @@ fn decimal(nanos: u128, digits: u32, unit: &str) -> String {
     )
 }
 
-/// `.` and `part` as `digits` decimals without the zeros at the end; nothing for 0.
+/// Formats `part` as a fraction with `digits` decimals, without trailing zeros. Empty for 0.
 fn fraction(part: u128, digits: usize) -> String {
     if part == 0 {
         return String::new();
@@ -149,12 +149,12 @@ fn fraction(part: u128, digits: usize) -> String {
     format!(".{part:0digits$}").trim_end_matches('0').into()
 }
 
-/// Milliseconds of a duration that is not negative; what is shorter than one counts as one.
+/// Converts nanoseconds to milliseconds, rounding up. Negative values become 0.
 pub fn to_ms(ns: i64) -> u64 {
     u64::try_from(ns).map_or(0, |ns| ns.div_ceil(MILLISECOND))
 }
 
-/// Milliseconds of a number of seconds, as nats-server's timeouts have it.
+/// Converts fractional seconds, the unit of nats-server's timeouts, to milliseconds, rounding up.
 pub fn seconds_to_ms(seconds: f64) -> u64 {
     // The cast saturates: negative and NaN become 0.
     (seconds * 1000.0).ceil() as u64

@@ -1,6 +1,6 @@
-//! Reading files that people write: encodings, YAML with positions, units, and hints for typos.
+//! Parsing of hand-written files: text encodings, YAML with positions, units, and suggestions for typos.
 //!
-//! The configuration and fixtures share it. It must not know the keys of either.
+//! Shared by the configuration and fixtures. It must not depend on the keys of either.
 
 pub mod duration;
 pub mod lookalike;

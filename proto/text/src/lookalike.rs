@@ -1,7 +1,7 @@
-//! Characters of a file that look like others, or like nothing: word processors, chats and web pages put them there, and whoever
-//! reads the file can not see them.
+//! Detects invisible and lookalike Unicode characters, which get pasted in from word processors, chats and web pages and are
+//! hard to spot in an editor.
 
-/// What stands in for an ordinary character, and its name.
+/// Lookalike characters and their names for error messages.
 const LOOKALIKES: &[(char, &str)] = &[
     ('\u{85}', "a next-line character"),
     ('\u{a0}', "a no-break space"),
@@ -29,7 +29,7 @@ const LOOKALIKES: &[(char, &str)] = &[
     ('\u{ff1a}', "a full-width colon"),
 ];
 
-/// The name of a character that looks like another one. Spaces of other widths have one name.
+/// Returns the name of `c` if it is a lookalike. Unlisted non-ASCII spaces share one name.
 fn name(c: char) -> Option<&'static str> {
     match LOOKALIKES.iter().find(|(other, _)| *other == c) {
         Some((_, name)) => Some(name),
@@ -41,21 +41,21 @@ fn describe(c: char, name: &str) -> String {
     format!("{name} (U+{:04X})", u32::from(c))
 }
 
-/// Why a value without quotes is hardly what was meant: it begins or ends with such a character.
+/// Describes a lookalike at the start or end of an unquoted value, where it is almost certainly a mistake.
 pub fn around(value: &str) -> Option<String> {
     let mut ends = value.chars().next().into_iter().chain(value.chars().next_back());
     let (c, name) = ends.find_map(|c| Some((c, name(c)?)))?;
     Some(format!("{} around {value:?}", describe(c, name)))
 }
 
-/// The first such character of a line. Comments may have any.
+/// Describes the first lookalike in line `number`, ignoring comments.
 pub fn in_line(text: &str, number: usize) -> Option<String> {
     let line = text.lines().nth(number.checked_sub(1)?)?;
     let line = line.split(" #").next().unwrap_or_default();
     if line.starts_with('#') {
         return None;
     }
-    // The first one of a file may be its byte order mark.
+    // A byte order mark is legitimate at the start of the file.
     let mut found = (1..)
         .zip(line.chars())
         .filter_map(|(column, c)| match (number, column, c) {
@@ -68,7 +68,8 @@ pub fn in_line(text: &str, number: usize) -> Option<String> {
     found.next()
 }
 
-/// The same, of the nearest line that has one: a parser complains of what follows.
+/// Like [`in_line`], for the nearest line at or before `line` that has a lookalike: a parser often reports an error after its
+/// cause.
 pub fn before(text: &str, line: usize) -> Option<String> {
     (1..=line).rev().find_map(|line| in_line(text, line))
 }

@@ -1,9 +1,9 @@
-//! Errors that name their place and key.
+//! Errors that carry the origin and key of the offending value.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// Where a value was given.
+/// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     /// In a file; line and column count from 1.
@@ -14,9 +14,9 @@ pub enum Origin {
     },
     /// An environment variable.
     Environment(String),
-    /// A flag of the command line, with its dashes.
+    /// A command-line flag, including its dashes.
     Flag(String),
-    /// Nobody gave it.
+    /// The built-in default.
     Default,
 }
 
@@ -30,13 +30,13 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One thing that is wrong.
+/// A validation or syntax error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub origin: Origin,
     /// Dotted path of the key; empty for the file as a whole.
     pub key: String,
-    /// What was found and what is allowed.
+    /// The message: the value found and the values allowed.
     pub text: String,
 }
 

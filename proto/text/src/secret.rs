@@ -1,26 +1,27 @@
-//! Tokens and passwords as templates, files and variables hand them over: with a line end behind them, or with nothing in them.
+//! Reads tokens and passwords from templates, files and environment variables, which may add a trailing newline or leave the
+//! value empty.
 
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-/// No password is longer than that.
+/// Maximum size of a password or token file.
 const MAX_FILE_BYTES: u64 = 4096;
 
-/// What is allowed as a secret.
+/// Description of a valid secret, for error messages.
 pub const ALLOWED: &str = "a non-empty string (surrounding line endings are removed)";
 
-/// The secret without line ends around it, which are of the file or template that it comes from. `None`: nothing is left that
-/// could keep anybody out.
+/// Strips surrounding line endings, which come from the secret's file or template. Returns `None` if no visible character
+/// remains.
 pub fn read(text: &str) -> Option<&str> {
     let secret = text.trim_matches(['\r', '\n']);
     secret.contains(is_visible).then_some(secret)
 }
 
-/// Reads a secret that stands alone in a file.
+/// Reads a secret from a file that contains nothing else.
 ///
 /// # Errors
-/// One sentence.
+/// A one-line message if the file is unreadable, too large or empty.
 pub fn of_file(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     File::open(path)
@@ -35,22 +36,22 @@ pub fn of_file(path: &Path) -> Result<String, String> {
         .ok_or_else(|| "the file is empty".to_owned())
 }
 
-/// Reads the value of a flag of a client.
+/// Parses a secret from a client's command-line flag or environment variable.
 ///
 /// # Errors
-/// There is nothing in it.
+/// The value has no visible character.
 pub fn argument(text: &str) -> Result<String, &'static str> {
     read(text)
         .map(str::to_owned)
         .ok_or("the flag or its environment variable is empty: set a value or omit it")
 }
 
-/// Nobody who types the secret would type all of it.
+/// Whether the secret starts or ends with whitespace or an invisible character, which a user would not type.
 pub fn is_padded(secret: &str) -> bool {
     !secret.starts_with(is_visible) || !secret.ends_with(is_visible)
 }
 
-/// Zero-width characters and byte order marks are no white space to Unicode.
+/// Unicode does not classify zero-width characters and byte order marks as whitespace, so they are listed explicitly.
 fn is_visible(c: char) -> bool {
     let is_hidden = matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
     !(c.is_whitespace() || c.is_control() || is_hidden)

@@ -1,4 +1,4 @@
-//! "Did you mean": the name a typo was most likely meant to be.
+//! "Did you mean" suggestions for misspelled names.
 
 use strsim::osa_distance as distance;
 

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::civil::{Date, DateTime, date};
 
-/// What Go shows for a time that was never set.
+/// Go's zero time, used for a time that was never set.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 const SECONDS_PER_DAY: i64 = 86_400;
 const NANOS: i64 = 1_000_000_000;
@@ -63,7 +63,7 @@ fn digits(text: &str) -> Option<i64> {
     all.then(|| text.parse().ok()).flatten()
 }
 
-/// The nanoseconds of `.123...`, and what follows.
+/// Parses optional fractional seconds such as `.123`. Returns the nanoseconds and the remaining text.
 fn fraction(text: &str) -> Option<(i64, &str)> {
     let Some(text) = text.strip_prefix('.') else {
         return Some((0, text));

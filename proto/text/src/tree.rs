@@ -1,7 +1,7 @@
-//! YAML text to a tree whose every node knows its line and column.
+//! Parses YAML into a tree in which every node has its line and column.
 //!
-//! Scalars stay text: the key they belong to decides what they mean, so `no`, `1e3` or `0123` are never
-//! turned into something the operator did not write.
+//! Scalars stay text, and their key determines their type. So `no`, `1e3` or `0123` is never converted to something that the
+//! operator did not write.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,33 +10,33 @@ use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span, StrInput, Tag};
 
 use crate::{Origin, Problem, lookalike};
 
-/// Largest configuration file.
+/// Maximum size of a configuration file.
 pub const MAX_FILE_BYTES: usize = 1 << 20;
-/// Nodes of one file, aliases unfolded.
+/// Maximum number of nodes in a file, after expanding aliases.
 const MAX_NODES: usize = 100_000;
-/// Levels of nesting. The deepest key of the table has 5.
+/// Maximum nesting depth. The deepest configuration key is at depth 5.
 const MAX_DEPTH: usize = 16;
 
-/// A value and its place.
+/// A value and its origin.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     pub origin: Origin,
     pub body: Body,
 }
 
-/// What stands at a place.
+/// The content of a [`Node`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
     Scalar {
         text: String,
-        /// Written without quotes: `null` is the absence of a value then.
+        /// Whether the scalar is unquoted; only then does `null` mean no value.
         plain: bool,
     },
     List(Vec<Node>),
     Map(Vec<(Name, Node)>),
 }
 
-/// A key of a mapping and its place.
+/// A mapping key and its origin.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Name {
     pub origin: Origin,
@@ -55,7 +55,7 @@ impl Node {
         }
     }
 
-    /// No value: nothing, `~` or `null`.
+    /// Whether this is an unquoted empty scalar, `~` or `null`.
     pub fn is_null(&self) -> bool {
         matches!(&self.body, Body::Scalar { text, plain: true } if matches!(text.as_str(), "" | "~" | "null"))
     }
@@ -64,7 +64,8 @@ impl Node {
         matches!(self.origin, Origin::File { .. })
     }
 
-    /// What a file has around a value in place of quotes or blanks. Within quotes it is meant.
+    /// Describes a lookalike quote or space at either end of an unquoted value from a file. In quoted values such characters are
+    /// taken as intended.
     pub fn lookalike(&self) -> Option<String> {
         match &self.body {
             Body::Scalar { text, plain: true } if self.is_in_file() => lookalike::around(text),
@@ -99,7 +100,7 @@ struct Loader<'a> {
     path: Arc<str>,
     text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
-    /// Complete nodes by their anchor.
+    /// Fully parsed nodes by anchor ID.
     anchors: HashMap<usize, Node>,
     nodes: usize,
     depth: usize,
@@ -217,7 +218,7 @@ impl<'a> Loader<'a> {
             let is_empty = matches!(&event, Event::Scalar(text, ..) if text.is_empty());
             let mut value = self.node(event, &span)?;
             if is_empty && span.start.line() > key_line {
-                // An empty block is found where the next key begins.
+                // The parser positions an empty value at the next key; use its own key's position instead.
                 value.origin = name.origin.clone();
             }
             pairs.push((name, value));
@@ -225,7 +226,7 @@ impl<'a> Loader<'a> {
     }
 
     fn alias(&mut self, anchor: usize, at: &Marker) -> Result<Node, Problem> {
-        // An anchor that is not complete yet would contain itself.
+        // The anchored node is still being parsed, so the alias is inside it.
         let Some(node) = self.anchors.get(&anchor).cloned() else {
             return Err(self.error(at, "recursive YAML alias"));
         };

@@ -1,8 +1,8 @@
-//! Sizes and durations as people write them: `64KiB`, `10MB`, `500ms`, `2m`.
+//! Parses and prints sizes and durations with units: `64KiB`, `10MB`, `500ms`, `2m`.
 //!
-//! One number and one unit, so that there is only one way to read a value. Zero needs no unit.
+//! A value is one integer and one unit, so it is unambiguous. Zero needs no unit.
 
-/// Multiples of a byte, largest first; the binary ones are preferred when printing.
+/// Size units. Printing picks the first that divides exactly, so binary units come first.
 const SIZES: &[(&str, u64)] = &[
     ("GiB", 1 << 30),
     ("MiB", 1 << 20),
@@ -13,38 +13,37 @@ const SIZES: &[(&str, u64)] = &[
     ("B", 1),
 ];
 
-/// Multiples of a millisecond, largest first.
+/// Duration units in milliseconds, largest first.
 const DURATIONS: &[(&str, u64)] = &[("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// Why a text is no quantity.
+/// Reason why a size or duration cannot be parsed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum BadQuantity {
-    /// It does not start with a whole number.
+    /// The text does not start with an integer.
     NotANumber,
-    /// A number alone.
+    /// A nonzero number without a unit.
     NoUnit,
-    /// A number and something that is no unit.
     UnknownUnit(String),
-    /// More than 64 bits.
+    /// The value overflows 64 bits.
     TooLarge,
 }
 
-/// Bytes of a size such as `64KiB`.
+/// Parses a size such as `64KiB` into bytes.
 pub fn parse_size(text: &str) -> Result<u64, BadQuantity> {
     parse(text, SIZES)
 }
 
-/// Milliseconds of a duration such as `2s`.
+/// Parses a duration such as `2s` into milliseconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, BadQuantity> {
     parse(text, DURATIONS)
 }
 
-/// The shortest exact way to write a number of bytes.
+/// Formats a size in the largest unit that is exact, preferring binary units.
 pub fn print_size(bytes: u64) -> String {
     print(bytes, SIZES)
 }
 
-/// The shortest exact way to write a number of milliseconds.
+/// Formats a duration in the largest unit that is exact.
 pub fn print_duration(ms: u64) -> String {
     print(ms, DURATIONS)
 }

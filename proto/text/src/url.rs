@@ -57,7 +57,8 @@ pub fn percent_decode_stored(text: &str) -> String {
         .into_owned()
 }
 
-/// The scheme with its `://`, the credentials, and the rest. The last `@` counts, so a password may contain one.
+/// Splits a URL into the scheme with its `://`, the credentials, and the rest. Splits at the last `@`, so a password may contain
+/// one.
 fn split(url: &str) -> (&str, &str, &str) {
     let end = url.find("://").filter(|&end| !url[..end].contains([':', '@']));
     let (scheme, rest) = url.split_at(end.map_or(0, |end| end + 3));

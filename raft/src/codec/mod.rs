@@ -1,5 +1,5 @@
-//! What Raft keeps on disk, as bytes: entries, votes, log ids and memberships. Each form ends or begins with its
-//! version; numbers are little-endian.
+//! On-disk encoding of Raft entries, votes, log IDs and memberships. Each encoding begins or ends with its version. Integers are
+//! little-endian.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,18 +9,18 @@ use openraft::{BasicNode, EntryPayload};
 
 use crate::types::{Data, Entry, LeaderId, LogId, Membership, StoredMembership, Vote};
 
-/// The version that is written.
+/// The encoding version that this build writes.
 const VERSION: u8 = 1;
 
-/// Bytes that an entry has behind its data: node `u64`, term `u64`, kind `u8`, version `u8`. They stand at the end so
-/// that data with that much spare capacity is stored without being copied.
+/// Size of the trailer after an entry's data: node `u64`, term `u64`, kind `u8`, version `u8`. Using a trailer instead of a
+/// header lets data with this much spare capacity be stored without a copy.
 pub const ROOM: usize = 18;
 
-/// Bounds of what is decoded, so that damage can not ask for memory.
+/// Decoding limits, so that corrupt input cannot cause a huge allocation.
 const MAX_SETS: usize = 16;
 const MAX_NODES: usize = 1024;
 
-/// The bytes are not what this version writes.
+/// A decoding error: the bytes are not a valid encoding of this version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub &'static str);
@@ -33,7 +33,7 @@ enum Kind {
     Membership = 2,
 }
 
-/// The data that was proposed, in an entry as the log returns it: a slice. Empty if the entry is Raft's own.
+/// Returns the proposed data of a stored entry, without copying. Empty for blank and membership entries.
 pub fn payload(stored: &Bytes) -> Bytes {
     match split(stored) {
         Ok((data, trailer)) if trailer.kind == Kind::Normal => stored.slice(..data),
@@ -41,8 +41,8 @@ pub fn payload(stored: &Bytes) -> Bytes {
     }
 }
 
-/// The entry with other data in it, for a log that drops what nobody needs any more. `None` if the entry is Raft's own:
-/// below a purge point nobody needs it.
+/// Returns the stored entry with its data replaced, which lets the cleaner drop dead parts. `None` for blank and membership
+/// entries, which are not needed once purged.
 pub fn replace_payload(stored: &Bytes, data: &[u8]) -> Option<Bytes> {
     let (end, trailer) = split(stored).ok()?;
     if trailer.kind != Kind::Normal {
@@ -54,13 +54,13 @@ pub fn replace_payload(stored: &Bytes, data: &[u8]) -> Option<Bytes> {
     Some(replaced.freeze())
 }
 
-/// What stands behind an entry's data.
+/// The metadata stored after an entry's data.
 pub struct Trailer {
     leader: LeaderId,
     kind: Kind,
 }
 
-/// Where the data ends, and what stands behind it.
+/// Returns the length of a stored entry's data, and its trailer.
 fn split(stored: &[u8]) -> Result<(usize, Trailer), Malformed> {
     let end = stored
         .len()
@@ -97,7 +97,7 @@ fn get_trailer(from: &mut &[u8]) -> Result<Trailer, Malformed> {
     })
 }
 
-/// The stored form of an entry. Takes the data's own buffer where nobody else holds it and it has the room.
+/// Encodes an entry for the log. Reuses the data's buffer if it is unshared and has capacity for the trailer.
 pub fn encode_entry(entry: Entry) -> Bytes {
     let leader = entry.log_id.leader_id;
     let (kind, mut buffer) = match entry.payload {
@@ -113,7 +113,7 @@ pub fn encode_entry(entry: Entry) -> Bytes {
     buffer.freeze()
 }
 
-/// An entry's trailer, into a buffer, and its data, which is not copied.
+/// Writes an entry's data length and trailer to `buffer`, and returns the data without copying it.
 pub fn put_entry_head(buffer: &mut BytesMut, entry: &Entry) -> Bytes {
     let (kind, data) = match &entry.payload {
         EntryPayload::Blank => (Kind::Blank, Bytes::new()),
@@ -129,7 +129,7 @@ pub fn put_entry_head(buffer: &mut BytesMut, entry: &Entry) -> Bytes {
     data
 }
 
-/// About how many bytes an entry is.
+/// Approximate encoded size of an entry.
 pub fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(Data(data)) => data.len() + ROOM,
@@ -137,15 +137,16 @@ pub fn entry_bytes(entry: &Entry) -> usize {
     }
 }
 
-/// What [`put_entry_head`] wrote: the length of the data, and what makes an entry of it.
+/// Reads the data length and trailer written by [`put_entry_head`].
 pub fn get_entry_head(from: &mut &[u8]) -> Result<(usize, Trailer), Malformed> {
     Ok((get_count(from, usize::MAX)?, get_trailer(from)?))
 }
 
-/// Spare room that is not worth a copy.
+/// Unused capacity that is always tolerated, because a copy would cost more than it saves.
 const SPARE_BYTES: usize = 64;
 
-/// The log keeps the buffer as long as it keeps the entry, and counts what is in it: one that is mostly empty is not kept.
+/// Returns `data` in a buffer with capacity for the trailer. An oversized buffer is copied too: the log retains it as long as
+/// the entry, but accounts only for its length.
 fn writable(data: Bytes) -> BytesMut {
     let fits = |buffer: &BytesMut| {
         let spare = buffer.capacity() - buffer.len();
@@ -164,7 +165,7 @@ fn copied(data: &[u8]) -> BytesMut {
     buffer
 }
 
-/// An entry from its stored form; data is a slice of it.
+/// Decodes a stored entry without copying its data.
 pub fn decode_entry(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
     let (end, trailer) = split(stored)?;
     make_entry(index, stored.slice(..end), &trailer)
@@ -182,7 +183,7 @@ pub fn make_entry(index: u64, data: Bytes, trailer: &Trailer) -> Result<Entry, M
     Ok(Entry::new(LogId::new(trailer.leader, index), payload))
 }
 
-/// The log id of a stored entry, without its data.
+/// Decodes only the log ID of a stored entry.
 pub fn decode_entry_id(index: u64, stored: &[u8]) -> Result<LogId, Malformed> {
     split(stored).map(|(_, trailer)| LogId::new(trailer.leader, index))
 }
@@ -227,7 +228,7 @@ pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, Malformed> {
     whole(id, from)
 }
 
-/// What a checkpoint says beside the machine's rows: the last entry in them, and the membership as of then.
+/// Checkpoint metadata: the last applied entry, and the membership at that entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     pub last: Option<LogId>,
@@ -366,7 +367,7 @@ pub fn get_membership(from: &mut &[u8]) -> Result<Membership, Malformed> {
     Membership::new(sets, nodes).map_err(|_| Malformed("invalid membership"))
 }
 
-/// The value, if nothing is left over.
+/// Returns `value`, or an error if undecoded bytes remain.
 pub fn whole<T>(value: T, rest: &[u8]) -> Result<T, Malformed> {
     if rest.is_empty() {
         Ok(value)

@@ -1,4 +1,4 @@
-//! Replacing a group's log and rows by what was put aside.
+//! Installs a staged snapshot, replacing the group's log and rows.
 
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -13,13 +13,13 @@ use crate::apply::applied_key;
 use crate::codec::{self, Applied, Malformed};
 use crate::types::LogId;
 
-/// Staged pieces are deleted in batches of this many, each of which costs an fsync.
+/// Staged chunks are deleted in batches of this many. Each batch costs an fsync.
 const RELEASE_PIECES: u64 = 4;
 
-/// Where an installation resumes. It is the value of [`Note::Installing`].
+/// The position from which an installation resumes, stored in [`Note::Installing`].
 #[derive(Clone, Copy)]
 struct Progress {
-    /// Earlier pieces may have been deleted.
+    /// The next chunk to install. Earlier ones may have been deleted.
     piece: u64,
     /// Entries below this index are in the log.
     first: u64,
@@ -40,9 +40,9 @@ impl Progress {
     }
 }
 
-/// Replaces a group's log and rows by what was put aside, which is whole and durable. Blocking. Gives what they stand on
-/// now, and what keeps cleaning from the entries: to be held until the group's liveness knows of them. May be done again
-/// after it was interrupted.
+/// Replaces a group's log and rows with the staged snapshot, which must be complete and durable. Blocks, and can be repeated
+/// after an interruption. Returns the new applied state, and a pin that must be held until the state machine reports the new
+/// entries as live.
 pub fn install(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
@@ -57,13 +57,13 @@ pub fn install(
     let mut progress = resumed.unwrap_or(Progress { piece: 1, first });
     progress.save(&**log, group)?;
     if kept != Kept::Memory {
-        // Votes stay; the committed index is behind what is replaced.
+        // The vote is kept, and the committed index moves to the end of the snapshot.
         wait(|done| log.set_note(group, Note::Committed, codec::encode_log_id(&last), done))?;
     }
-    // What stays in the log is unknown to the state that there still is, which would let it be cleaned away.
+    // The old state may consider the retained entries dead, so pin them against cleaning.
     let _what_stays = log.pin(group)?;
     let is_replaced = replace_log(log, group, progress.first, &last)?;
-    // Of what is below the log's beginning, nobody can say what is needed until the rows are there.
+    // Pin again to cover the restored entries, whose liveness is unknown until the rows are installed.
     let pin = log.pin(group)?;
     let mut rows = Replacement::begin(&**state, row_keys(group))?;
     for number in progress.piece.. {
@@ -76,7 +76,7 @@ pub fn install(
             Piece::Entries(entries) if is_replaced => {
                 let first = entries.last().map_or(progress.first, |entry| entry.index + 1);
                 wait(|done| log.restore(group, entries, done))?;
-                // All entries come before the first row, so no piece with rows is released.
+                // All entries precede the first row, so no chunk with rows is deleted here.
                 if number % RELEASE_PIECES == 0 {
                     let mut released = progress.piece..=number;
                     progress = Progress {
@@ -115,7 +115,8 @@ fn invalid(group: GroupId, error: Malformed) -> StorageError {
     }
 }
 
-/// Has a log go on behind an entry, with nothing in it but what is below `first`; `false`: all up to there is in it, and stays.
+/// Makes the log continue after `last`, keeping only the entries below `first`. Returns `false` if the log already contains all
+/// entries up to `last`, and keeps them.
 fn replace_log(
     log: &Arc<dyn LogStore>,
     group: GroupId,
@@ -125,24 +126,24 @@ fn replace_log(
     let (next, note) = (last.index + 1, codec::encode_log_id(last));
     let is_whole = log.note(group, Note::Lossy)?.is_none();
     if is_whole && log.bounds(group).next > next {
-        // Openraft cuts a log that has another entry there. So it is the same one, and what follows it, which the leader may
-        // count on, is not in the snapshot.
+        // Openraft has already truncated a conflicting log, so this one matches the snapshot. Keep the later entries: the
+        // snapshot lacks them, and the leader may have counted them toward a quorum.
         wait(|done| log.purge(group, next, note, done))?;
         return Ok(false);
     }
     if first == 0 {
         wait(|done| log.reset(group, next, note, done))?;
-        // What was lost of it comes with the snapshot.
+        // A full snapshot restores any entries that the log had lost.
         wait(|done| log.remove_note(group, Note::Lossy, done))?;
         return Ok(true);
     }
-    // What is not committed goes, and what an interrupted installation restored.
+    // Drop uncommitted entries, and any left by an interrupted installation.
     wait(|done| log.truncate(group, first, done))?;
     wait(|done| log.purge(group, next, note, done))?;
     Ok(true)
 }
 
-/// The entry behind which the log goes on when [`recover`] has ended an installation; `None`: none was interrupted.
+/// Returns the last log ID of the snapshot whose installation [`recover`] will complete, or `None` if none was interrupted.
 pub fn interrupted(
     log: &dyn LogStore,
     state: &dyn StateStore,
@@ -154,8 +155,8 @@ pub fn interrupted(
     }
 }
 
-/// Ends what a crash interrupted. To be called before anything else is read of the group. Blocking. Gives the pin of what was
-/// installed.
+/// Completes an installation that a crash interrupted and returns its pin, or else deletes any staged chunks. Call it before
+/// reading anything else of the group. Blocks.
 pub fn recover(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
@@ -181,17 +182,17 @@ pub fn recover(
     Ok(None)
 }
 
-/// Drops what was put aside.
+/// Deletes the group's staged chunks.
 pub fn forget(state: &Arc<dyn StateStore>, group: GroupId) -> Result<(), StorageError> {
     let keys = aside_keys(group);
     state.unstage_all(&keys.start..&keys.end)
 }
 
-/// Waits for the log's writer, on a thread that may block.
+/// Starts a log operation and blocks until it completes.
 pub fn wait(start: impl FnOnce(Done)) -> Result<(), StorageError> {
     let (done, finished) = sync_channel(1);
     start(Box::new(move |result| {
-        // It is waited for below.
+        // The receiver is waiting below, so this cannot fail.
         let _ = done.send(result);
     }));
     finished
@@ -218,7 +219,7 @@ mod tests {
         indexes.map(entry).collect()
     }
 
-    /// Installs a snapshot that ends with entry 5, and has entries from `first` on, in a log that has some.
+    /// Installs a snapshot of the entries `first..=5` into a log that has `existing` entries.
     fn installed(has: u64, first: u64) -> Arc<dyn LogStore> {
         let store = SimStorage::open(&Disk::new(1)).unwrap();
         let (log, state): (Arc<dyn LogStore>, Arc<dyn StateStore>) = (store.log, store.state);
@@ -237,7 +238,7 @@ mod tests {
         let piece = encode_piece(&Piece::Entries(entries(first..6)));
         batch.put(aside_key(GROUP, 1), piece.to_vec());
         state.write(batch).unwrap();
-        // As format 2 leaves an interrupted installation.
+        // Format 2 marks an interrupted installation with a one-byte note.
         wait(|done| log.set_note(GROUP, Note::Installing, Bytes::from_static(&[1]), done)).unwrap();
         let _pin = recover(&log, &state, GROUP, Kept::Synced).unwrap();
         for entry in entries(0..log.bounds(GROUP).next) {

@@ -1,9 +1,8 @@
-//! A group's state as a whole, for a replica that is new or too far behind: the entries that are still needed, then the
-//! rows, in pieces. What the receiver has applied itself it still has as far as it is needed: such entries are left out.
+//! Snapshot transfer to a replica that is new or too far behind. The live entries are sent first and then the rows, in chunks.
+//! Entries that the receiver has already applied are omitted, because it still has the live ones.
 //!
-//! Who receives it puts the pieces aside, beside its own state, until all are there. Only then its log and rows are
-//! replaced, from what lies on its own disk: a crash in the middle of that resumes it. Staged entries are deleted as
-//! they enter the log, so the snapshot is never on disk twice.
+//! The receiver stages all chunks on disk before it replaces its log and rows, so it can resume the installation after a crash.
+//! Staged entries are deleted as they enter the log, so the snapshot is never on disk twice.
 
 mod install;
 mod pace;
@@ -25,29 +24,29 @@ use crate::codec::{
 use crate::types::{LogId, Vote};
 use crate::wire::Part;
 
-/// About how large a piece is, unless one entry or row is larger.
+/// Approximate size of a chunk, unless a single entry or row is larger.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// What is sent.
+/// A request of the snapshot transfer protocol.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
-    /// All that the rows stand on.
+    /// Starts a transfer, with the snapshot's last log ID and membership.
     Begin {
         group: GroupId,
         vote: Vote,
         applied: Applied,
-        /// All entries are sent, and the answer is the session's number. Else the receiver says which it has, by [`Begun`]:
-        /// older nodes do not know of that.
+        /// If set, all live entries are sent and the response is just the session number. Otherwise the response is a
+        /// [`BeginResponse`], which older nodes do not support.
         has_all: bool,
     },
-    /// One piece, behind those with smaller numbers.
+    /// One chunk. Chunks are numbered consecutively from 1.
     Piece {
         group: GroupId,
         session: u64,
         number: u64,
         piece: Bytes,
     },
-    /// All pieces were sent.
+    /// Ends the transfer and triggers the installation.
     End {
         group: GroupId,
         vote: Vote,
@@ -138,11 +137,11 @@ pub fn decode_message(message: &Bytes) -> Result<Message, Malformed> {
     })
 }
 
-/// What a receiver says to the begin of a snapshot.
+/// The receiver's response to the start of an incremental transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Begun {
     pub session: u64,
-    /// It has what is needed of the log up to this entry.
+    /// The receiver already has all live entries up to this one.
     pub held: Option<LogId>,
 }
 
@@ -160,16 +159,17 @@ impl Part for Begun {
     }
 }
 
-/// What is put aside first.
+/// The snapshot header, staged as chunk 0.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Head {
-    /// What the rows stand on.
+    /// The snapshot's last log ID and membership.
     pub applied: Applied,
-    /// Entries below this index are not among the pieces: they are in the log.
+    /// Entries below this index are not in the chunks, because the receiver's log already has them.
     pub first: u64,
 }
 
-/// Where entries are left out, an older version can not read it, which is better than to drop the log without having them.
+/// Encodes the header. Older versions deliberately cannot decode one with `first > 0`: they would drop the log that holds the
+/// omitted entries.
 pub fn encode_head(head: &Head) -> Vec<u8> {
     let mut buffer = codec::encode_applied(&head.applied).to_vec();
     if head.first > 0 {
@@ -185,7 +185,7 @@ pub fn decode_head(mut bytes: &[u8]) -> Result<Head, Malformed> {
     codec::whole(Head { applied, first }, from)
 }
 
-/// Entries or rows of one piece.
+/// The contents of one chunk.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Piece {
     Entries(Vec<Entry>),
@@ -224,7 +224,7 @@ fn put_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
     buffer.put_slice(bytes);
 }
 
-/// Entries and rows are slices of the piece.
+/// Decodes a chunk without copying its entries or rows.
 pub fn decode_piece(piece: &Bytes) -> Result<Piece, Malformed> {
     let from = &mut piece.clone();
     let head = &mut &piece[..];
@@ -260,20 +260,20 @@ fn get_bytes(from: &mut Bytes) -> Result<Bytes, Malformed> {
     Ok(from.split_to(length))
 }
 
-/// The keys of a group's machine.
+/// The key range of a group's state machine rows.
 fn row_keys(group: GroupId) -> std::ops::Range<Vec<u8>> {
     let mut first = group.0.to_be_bytes().to_vec();
     first.push(1);
     first..(group.0 + 1).to_be_bytes().to_vec()
 }
 
-/// The keys of pieces that are put aside.
+/// The key range of a group's staged chunks.
 fn aside_keys(group: GroupId) -> std::ops::Range<Vec<u8>> {
     let key = |last| [&group.0.to_be_bytes()[..], &[0, last]].concat();
     key(2)..key(3)
 }
 
-/// The key of one piece that is put aside. The first one is what the rows stand on.
+/// The key of one staged chunk. Number 0 is the header.
 fn aside_key(group: GroupId, number: u64) -> Vec<u8> {
     [&aside_keys(group).start[..], &number.to_be_bytes()].concat()
 }

@@ -1,20 +1,20 @@
-//! How fast snapshots leave a node.
+//! Rate limit for a node's outgoing snapshots.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// What was not sent may be made up for this long: timers are late, and pieces are read in bursts.
+/// Unused allowance accumulates for this long, because timers fire late and chunks are read in bursts.
 const BURST: Duration = Duration::from_millis(100);
 
-/// A token bucket that all snapshots of a node share, first come, first served. It holds what may be sent in [`BURST`], and
-/// whoever takes more than it holds waits behind all that was taken before.
+/// A first-come, first-served token bucket shared by all snapshots of a node. It holds [`BURST`] worth of bytes. A caller waits
+/// until all earlier reservations are paid off.
 #[derive(Debug)]
 pub struct Pace {
-    /// 0: no bound.
+    /// 0 means unlimited.
     bytes_per_s: u64,
-    /// When all that was taken may have been sent. Before now: there is something in the bucket.
+    /// The time at which all reservations are paid off. If it is in the past, the bucket has tokens.
     due: Mutex<Instant>,
 }
 
@@ -26,14 +26,14 @@ impl Pace {
         }
     }
 
-    /// Waits until so many bytes may be sent.
+    /// Waits until `bytes` may be sent.
     pub async fn take(&self, bytes: usize) {
         if self.bytes_per_s > 0 {
             tokio::time::sleep_until(self.reserve(bytes)).await;
         }
     }
 
-    /// Gives these bytes their turn: from then on they may be sent.
+    /// Reserves `bytes` and returns the time at which they may be sent.
     fn reserve(&self, bytes: usize) -> Instant {
         let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
         let now = Instant::now();
@@ -50,7 +50,7 @@ mod tests {
 
     const PIECE: usize = 1 << 20;
 
-    /// The bytes that `senders` at once are given in ten seconds.
+    /// Returns the total bytes granted to `senders` concurrent senders in ten seconds.
     async fn sent_in_ten_seconds(pace: &Pace, senders: usize) -> usize {
         let end = Instant::now() + Duration::from_secs(10);
         let send = || async {
@@ -72,7 +72,7 @@ mod tests {
         for senders in [1, 3] {
             let pace = Pace::new(20 * PIECE as u64);
             let pieces = sent_in_ten_seconds(&pace, senders).await / PIECE;
-            // The timer counts whole milliseconds, and each sender may have begun one piece.
+            // Timers round to milliseconds, and each sender may have started one extra chunk.
             assert!((195..=200 + senders).contains(&pieces), "{pieces}");
         }
     }
@@ -92,7 +92,7 @@ mod tests {
         for _ in 0..1000 {
             pace.take(PIECE).await;
         }
-        // Virtual time moves only where somebody waits.
+        // Virtual time advances only when a task sleeps.
         assert_eq!(Instant::now(), began);
     }
 }

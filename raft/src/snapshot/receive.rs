@@ -1,4 +1,4 @@
-//! Receiving a group's state.
+//! Receives and stages snapshots.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
@@ -19,28 +19,28 @@ use crate::network::Network;
 use crate::types::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use crate::wire::{self, Answered, Part, Refusal};
 
-/// A transfer that gets no piece for this long is discarded. One piece may be a 64 MiB message on a slow link.
+/// A transfer that receives no chunk for this long is discarded. A chunk may hold a 64 MiB message and cross a slow link.
 const ABANDONED: Duration = Duration::from_secs(30 * 60);
 
-/// What a group receives.
+/// Receives one group's snapshots.
 pub struct Incoming {
     group: GroupId,
     state: Arc<dyn StateStore>,
     flusher: Flusher,
     session: AsyncMutex<Session>,
-    /// The size of the snapshot; `u64::MAX` if its sender did not say.
+    /// The snapshot's size, or `u64::MAX` if the sender did not announce it.
     pub announced_bytes: AtomicU64,
 }
 
-/// What came so far.
+/// The state of the current transfer.
 #[derive(Default)]
 struct Session {
     number: u64,
     from: NodeId,
-    /// Pieces that are put aside.
+    /// The number of chunks staged so far.
     pieces: u64,
     applied: Option<Applied>,
-    /// An installation has begun and not ended: the next start needs the staged pieces.
+    /// An installation has started but not finished, so the next start needs the staged chunks.
     is_installing: bool,
     expiry: Option<AbortHandle>,
 }
@@ -56,7 +56,8 @@ impl Incoming {
         })
     }
 
-    /// Begins anew: what was put aside goes. What comes lacks the entries up to `held`.
+    /// Discards any staged chunks and starts a new session, which omits the entries up to `have_through`. Returns its number, or
+    /// `None` during an installation.
     async fn begin(
         &self,
         from: NodeId,
@@ -109,7 +110,7 @@ impl Incoming {
         Ok(Some(true))
     }
 
-    /// All pieces are there: the state is replaced, unless openraft knows better. Gives this node's vote.
+    /// Installs the completely staged snapshot, unless openraft rejects it as outdated. Returns this node's vote.
     async fn end(
         &self,
         raft: &Raft,
@@ -124,7 +125,7 @@ impl Incoming {
         let Some(applied) = session.applied.take() else {
             return Ok(None);
         };
-        // An empty piece marks the end, so that a missing one is noticed.
+        // An empty chunk marks the end, so that a missing chunk is detected.
         self.stage(&mut session, pieces + 1, Bytes::new()).await?;
         self.flusher.flush().await?;
         session.is_installing = true;
@@ -142,7 +143,7 @@ impl Incoming {
         Ok(Some(response.vote))
     }
 
-    /// A transfer that fails gives its space back at once.
+    /// Stages one chunk. On failure, discards the whole transfer to free its space immediately.
     async fn stage(&self, session: &mut Session, number: u64, piece: Bytes) -> Result<(), StorageError> {
         let key = aside_key(self.group, number);
         let staged = self.write(move |state| state.stage(&key, &piece)).await;
@@ -183,7 +184,7 @@ async fn expire(incoming: Weak<Incoming>, number: u64) {
     }
 }
 
-/// Takes snapshots of all groups.
+/// Handles the snapshot stream for all groups.
 pub struct Snapshots(pub Weak<Network>);
 
 impl Handler for Snapshots {
@@ -259,9 +260,9 @@ impl Handler for Snapshots {
     }
 }
 
-/// The last entry that is applied here. Up to there the log has all that a state needs that stands on `last`: what is
-/// committed is the same everywhere, and what this replica's machine needs no more, a later one does not either. `None`: it
-/// may not have all.
+/// Returns this replica's last applied entry, up to which a snapshot ending at `last` can omit entries. That is safe because
+/// committed entries are identical everywhere, and dead ones never become live again. Returns `None` if the log may have lost
+/// entries, or is ahead of `last`.
 async fn held(member: &Member, group: GroupId, last: Option<LogId>) -> Answered<Option<LogId>> {
     let applied = member
         .raft
@@ -277,7 +278,7 @@ fn said<T>(outcome: Result<Option<T>, StorageError>) -> Answered<T> {
         tracing::error!(%error, "cannot stage snapshot");
         Refusal::Stopped
     })?;
-    // Another one was begun meanwhile.
+    // The session was superseded, or an installation is in progress.
     outcome.ok_or(Refusal::Late)
 }
 

@@ -1,4 +1,4 @@
-//! Sending a group's state.
+//! Reads and sends snapshots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,25 +14,25 @@ use crate::codec::{self, Applied};
 use crate::types::{LogId, NodeId, Vote};
 use crate::wire::{self, Answered, Part, Refusal};
 
-/// Pieces that are read ahead of what is sent.
+/// Chunks that are read ahead of sending.
 const AHEAD: usize = 2;
-/// How long the receiver may take to write down one piece.
+/// Time allowed for the receiver to stage one chunk.
 const PIECE_PATIENCE: Duration = Duration::from_secs(15);
-/// How long the receiver may take to replace its state, when it has all.
+/// Time allowed for the receiver to install the complete snapshot.
 const INSTALL_PATIENCE: Duration = Duration::from_secs(600);
 
-/// A group's state as it stood at one moment, in pieces.
+/// A point-in-time view of a group's state, read as a stream of chunks.
 pub struct View {
     pub applied: Applied,
-    /// About the size of all its entries, including those that the receiver has.
+    /// Approximate size of all live entries, including those that the receiver already has.
     pub log_bytes: u64,
     log: Arc<dyn LogStore>,
-    /// Takes the index of the first entry that is wanted. Nothing is read before.
+    /// Passes the first index to send to the reader thread, which waits for it before producing chunks.
     first: oneshot::Sender<u64>,
     pieces: mpsc::Receiver<Result<Bytes, StorageError>>,
 }
 
-/// Takes a view of rows that were just written, and of the entries that they may need. These stay until it is dropped.
+/// Takes a view of the freshly checkpointed rows and their live entries. The entries stay pinned until the view is dropped.
 pub async fn view(
     log: Arc<dyn LogStore>,
     state: Arc<dyn StateStore>,
@@ -47,11 +47,11 @@ pub async fn view(
     #[allow(clippy::disallowed_methods, reason = "one for each replica that lost its way")]
     tokio::task::spawn_blocking(move || {
         if let Err(error) = read((&*source, &*state, group), end, (ready, wanted), &pieces) {
-            // Whoever sends may have given up.
+            // The transfer may have been cancelled.
             let _ = pieces.blocking_send(Err(error));
         }
     });
-    // Dropped without a word: the reason is the first piece.
+    // If the reader fails before reporting the size, its error arrives in place of the first chunk.
     let log_bytes = is_ready.await.unwrap_or(u64::MAX);
     Ok(View {
         log_bytes,
@@ -107,7 +107,7 @@ fn read(
     Ok(())
 }
 
-/// Why a snapshot did not arrive.
+/// The reason that a snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
     #[error(transparent)]
@@ -118,7 +118,8 @@ pub enum SendError {
     Storage(#[from] StorageError),
 }
 
-/// Sends a view, no faster than `pace` lets it. Gives the receiver's vote when it has installed it, or knows a newer leader.
+/// Sends a view at the rate that `limiter` allows. Returns the receiver's vote once it has installed the snapshot, or rejected
+/// it because it knows a newer leader.
 pub async fn send(
     (transport, pace): (&Transport, &Pace),
     to: NodeId,
@@ -127,7 +128,7 @@ pub async fn send(
     mut view: View,
 ) -> Result<Vote, SendError> {
     let (session, first) = begin(transport, to, group, vote, &view).await?;
-    // If nobody takes it, the pieces say why.
+    // If the reader has exited, the chunk channel carries its error.
     let _ = view.first.send(first);
     let mut number = 0;
     while let Some(piece) = view.pieces.recv().await {
@@ -151,7 +152,7 @@ pub async fn send(
     ask(transport, to, &end, INSTALL_PATIENCE).await
 }
 
-/// Gives the session's number, and the first entry that the receiver lacks.
+/// Starts a transfer. Returns the session number and the first index that the receiver lacks.
 async fn begin(
     transport: &Transport,
     to: NodeId,
@@ -174,7 +175,7 @@ async fn begin(
             to,
             "replica log has diverged: sending a full snapshot"
         ),
-        // An older node.
+        // The receiver is too old to support incremental snapshots.
         Err(SendError::Refused(Refusal::Malformed)) => {}
         Err(error) => return Err(error),
     }
@@ -182,7 +183,7 @@ async fn begin(
     Ok((session, 0))
 }
 
-/// Whether this log has that entry, too, as far as can be told: it may be cleaned away.
+/// Whether this log agrees with the receiver's entry `id`. An entry that was cleaned away counts as a match.
 fn may_have(log: &dyn LogStore, group: GroupId, id: LogId) -> bool {
     match log.get(group, id.index) {
         Ok(entry) => codec::decode_entry_id(id.index, &entry) == Ok(id),

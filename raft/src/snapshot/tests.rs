@@ -53,7 +53,7 @@ proptest! {
         let head = Head { applied, first };
         let bytes = encode_head(&head);
         prop_assert_eq!(decode_head(&bytes).unwrap(), head);
-        // An older version takes it for what it knows only if nothing is left out.
+        // An older version can decode the header only if no entries are omitted.
         prop_assert_eq!(codec::decode_applied(&bytes).is_ok(), first == 0);
         prop_assert!(decode_head(&bytes[..bytes.len() - 1]).is_err());
     }

@@ -1,6 +1,6 @@
-//! What replicas say to each other, as bytes. Each message begins with its version; numbers are little-endian.
+//! Wire encoding of Raft requests and responses. Each message starts with its version. Integers are little-endian.
 //!
-//! Entries travel with their data as it is in the log: what is sent to several peers is neither copied nor encoded again.
+//! Entry data is sent as stored in the log, so replicating it to several peers needs no copy or re-encoding.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mainstem_storage::GroupId;
@@ -16,15 +16,14 @@ use crate::codec::{
 use crate::recall::{Known, Memory};
 use crate::types::{LogId, Types, Vote};
 
-/// Entries of one message and beats of one message, at most.
+/// Maximum entries or heartbeats per message.
 const MAX_ELEMENTS: usize = 65_536;
 
-/// Entries for a follower.
 pub type Append = AppendEntriesRequest<Types>;
-/// What a follower says to entries or a beat.
+/// A follower's response to an append or a heartbeat.
 pub type Appended = AppendEntriesResponse<Types>;
 
-/// Why a replica gives no answer of its group.
+/// The reason that a peer did not process a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u8)]
 pub enum Refusal {
@@ -40,21 +39,21 @@ pub enum Refusal {
     Malformed = 5,
 }
 
-/// A leader's sign of life.
+/// A leader's heartbeat for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beat {
     pub group: GroupId,
     pub vote: Vote,
     pub prev: Option<LogId>,
     pub commit: Option<LogId>,
-    /// All replicas have the entries below this index.
+    /// The leader's retention floor: the first index retained for lagging replicas.
     pub floor: u64,
 }
 
-/// A question that must not wait behind entries.
+/// A request sent on the heartbeat stream, so that it does not queue behind appends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// Of all groups that one node leads and the other follows.
+    /// Heartbeats of the groups that the sender leads and the receiver follows.
     Beats(Vec<Beat>),
     Vote {
         group: GroupId,
@@ -65,13 +64,13 @@ pub enum Ask {
         group: GroupId,
         request: TransferLeaderRequest<Types>,
     },
-    /// Up to which entry a read must see the log.
+    /// Requests the index that a linearizable read must wait for.
     ReadIndex(GroupId),
-    /// What the replica knows: the one that asks has forgotten it.
+    /// Requests a replica's vote and last log ID, for a peer that has lost its state.
     Known(GroupId),
-    /// The groups that the node leads, and what the one that asks has acknowledged of them.
+    /// Requests the groups that the receiver leads, and the sender's acknowledged position in each.
     Led,
-    /// Whether replicas are as their leader says, and rest.
+    /// Asks the followers to quiesce if their state matches the leader's.
     Rest(Vec<Beat>),
 }
 
@@ -84,7 +83,7 @@ const KNOWN: u8 = 6;
 const LED: u8 = 7;
 const REST: u8 = 8;
 
-/// The pieces of a message with entries.
+/// Encodes an append as a header followed by each entry's data.
 pub fn encode_append(group: GroupId, append: &Append) -> Vec<Bytes> {
     let mut head = versioned(128 + append.entries.len() * 24);
     head.put_u32_le(group.0);
@@ -100,7 +99,7 @@ pub fn encode_append(group: GroupId, append: &Append) -> Vec<Bytes> {
     pieces
 }
 
-/// Data of the entries are slices of the message.
+/// Decodes an append without copying the entries' data.
 pub fn decode_append(message: &Bytes) -> Result<(GroupId, Append), Malformed> {
     let from = &mut &message[..];
     get_version(from)?;
@@ -229,10 +228,10 @@ fn get_group(from: &mut &[u8]) -> Result<GroupId, Malformed> {
     from.try_get_u32_le().map(GroupId).map_err(|_| CUT)
 }
 
-/// An answer: what a replica says, or why it says nothing.
+/// A peer's response, or its reason for refusing the request.
 pub type Answered<T> = Result<T, Refusal>;
 
-/// What can be answered.
+/// A value that can be encoded in a response.
 pub trait Part: Sized {
     fn put(&self, buffer: &mut BytesMut);
     fn get(from: &mut &[u8]) -> Result<Self, Malformed>;
@@ -375,7 +374,7 @@ impl Part for Vote {
     }
 }
 
-/// An index.
+/// A read index or snapshot session number.
 impl Part for u64 {
     fn put(&self, buffer: &mut BytesMut) {
         buffer.put_u64_le(*self);
@@ -386,7 +385,7 @@ impl Part for u64 {
     }
 }
 
-/// Whether it was done.
+/// Whether the request was accepted.
 impl Part for bool {
     fn put(&self, buffer: &mut BytesMut) {
         buffer.put_u8(u8::from(*self));

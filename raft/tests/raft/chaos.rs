@@ -1,5 +1,5 @@
-//! Nodes that are killed, stopped, cut off and told to lead, in an order that a seed gives, under load: what was
-//! acknowledged is there, once, everywhere and in the same order. `SEED` picks one.
+//! Kills, stops and partitions nodes and transfers leadership in a seeded random order, under load. Every acknowledged entry
+//! must appear exactly once, in the same order on all replicas. Set `SEED` to run a single seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::sim::Disk;
 use crate::sim::net::Net;
 use mainstem_raft::{Options, ProposeError};
 
-/// A small generator: the same numbers for the same seed.
+/// A deterministic xorshift generator.
 struct Seeded(u64);
 
 impl Seeded {
@@ -21,7 +21,7 @@ impl Seeded {
     }
 }
 
-/// What was proposed.
+/// The outcomes of all proposals so far.
 #[derive(Default)]
 struct Proposed {
     next: u64,
@@ -30,7 +30,7 @@ struct Proposed {
 }
 
 impl Proposed {
-    /// Proposes some numbers at every node that runs, whether it leads or not, for a moment.
+    /// Proposes five numbers per round on every running node, leader or not.
     async fn load(&mut self, cluster: &Cluster, rounds: u64) {
         for _ in 0..rounds {
             let mut proposals = Vec::new();
@@ -70,7 +70,7 @@ fn options() -> Options {
     Options {
         dirty_bytes: 400,
         snapshot_bytes: 800,
-        // Between two steps there is time for a nap.
+        // Short enough for the group to quiesce between steps.
         rest_after: Duration::from_millis(50),
         ..Options::default()
     }
@@ -98,13 +98,13 @@ async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
             _ => {
                 if let Some(node) = cluster.nodes.values().find(|node| node.group.is_leader()) {
                     let group = node.group.clone();
-                    // Whether it works out does not matter.
+                    // The transfer may fail.
                     tokio::spawn(async move { group.transfer_leader(id).await });
                 }
             }
         }
         if random.below(3) > 0 && cluster.nodes.len() as u64 * 2 > voters {
-            // There may be none: a majority may be cut off.
+            // There may be no leader, because a partition can leave no quorum.
             let _ = tokio::time::timeout(Duration::from_secs(3), cluster.leader()).await;
         }
         let rounds = 1 + random.below(30);
@@ -146,7 +146,7 @@ async fn five_nodes_lose_nothing() {
     }
 }
 
-/// In simulated time, which has room for far more. The same seed does the same again.
+/// Simulated time allows many more seeds and steps, and makes each seed reproducible.
 #[test]
 fn simulated_nodes_lose_nothing() {
     for seed in seeds(50) {

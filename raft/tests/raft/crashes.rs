@@ -1,4 +1,4 @@
-//! A crash at every step of the disk: what was acknowledged is there, once and in order.
+//! Crashes the disk at every step. Acknowledged entries must survive exactly once and in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use proptest::prelude::*;
 
 const GROUP: GroupId = GroupId(3);
 
-/// One life of the node, from a disk with what the last one left.
+/// One run of the node, from the disk that the previous run left until the next crash.
 #[derive(Clone, Debug)]
 struct Life {
-    /// Steps of the disk until it crashes.
+    /// Disk steps before the crash.
     steps: u64,
-    /// How much of what was not durable the crash keeps, in percent: of the log, of the rows.
+    /// Percentage of unsynced log operations and of unflushed row batches that survive the crash.
     keep: (usize, usize),
 }
 
@@ -46,14 +46,14 @@ async fn start(disk: &Disk) -> (Arc<Group>, Arc<Ledger>) {
     (group, ledger)
 }
 
-/// Until the disk has crashed: nothing that waits for it ever ends.
+/// Completes when the disk has crashed. Operations pending on it never complete.
 async fn crashed(disk: &Disk) {
     while !disk.has_crashed() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// Proposes numbers, some at once, until the disk crashes. Pushes what was acknowledged.
+/// Proposes numbers in bursts until the disk crashes, and records those that are acknowledged.
 async fn load(disk: &Disk, acknowledged: &mut Vec<u64>, next: &mut u64) {
     let (group, _ledger) = start(disk).await;
     loop {
@@ -94,7 +94,7 @@ async fn live(lives: Vec<Life>) {
             () = crashed(&disk) => {}
         }
         disk = Disk::from(disk.crash(keep));
-        // Without a crash, what is there is what the next life will find.
+        // Restart without a crash to check what the next run will find.
         let (group, ledger) = start(&disk).await;
         check(&ledger.numbers(), &acknowledged);
         group.shutdown().await;

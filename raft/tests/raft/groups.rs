@@ -1,4 +1,4 @@
-//! Groups: order, replies, refusals, and what each of them means.
+//! Standalone groups: proposal order, replies, errors and restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +79,7 @@ async fn a_memory_group_starts_empty() {
     }
     group.snapshot().await.unwrap();
     group.shutdown().await;
-    // Its log is gone with the process; its rows may not be.
+    // The in-memory log is lost with the process, but its rows may survive.
     let disk = Disk::from(disk.crash((0, 100)));
     assert!(disk.row_count() > 0);
     let (group, ledger) = start(&disk, Kept::Memory).await.unwrap();
@@ -112,7 +112,7 @@ async fn snapshots_come_by_themselves() {
     for n in 0..200 {
         group.propose(number(n)).await.unwrap();
     }
-    // One that is under way comes, if others are as busy.
+    // Keep proposing until the snapshot finishes, which can take a while on a busy machine.
     let comes = async {
         while disk.bounds(GROUP).first == 0 {
             group.propose(number(200)).await.unwrap();
@@ -172,7 +172,7 @@ async fn a_checkpoint_that_fails_is_not_taken_for_one() {
     ledger.fail_checkpoints(true);
     assert!(group.checkpoint().await.is_err());
     drop((group, ledger));
-    // The rows stand where they stood, so the entry is applied again.
+    // The failed checkpoint wrote nothing, so the entry is replayed.
     let disk = Disk::from(disk.crash((100, 100)));
     let (_, ledger) = start(&disk, Kept::Synced).await.unwrap();
     assert_eq!(ledger.numbers(), [1]);

@@ -1,4 +1,4 @@
-//! Groups and their replicas, on simulated disks. One program, so that openraft is compiled for it once.
+//! Tests of groups and their replicas on simulated disks. They form one binary, so that openraft is compiled only once.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
 mod chaos;

@@ -1,4 +1,4 @@
-//! Replicas: elections, losses, partitions, reads, and changes of who is part of a group.
+//! Replicated groups: elections, node failures, partitions, reads and membership changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ async fn a_leader_is_elected_and_all_machines_are_equal() {
             let proposals: Vec<_> = (0..500).map(|n| group.propose(encode(n))).collect();
             match futures_util::future::try_join_all(proposals).await {
                 Ok(replies) => break (cluster, replies),
-                // On a busy machine it may not hear of a majority for a while, and takes nothing then.
+                // On a busy machine the leader may briefly lose its quorum and reject proposals. Start over.
                 Err(ProposeError::NotLeader | ProposeError::Unknown) => {}
                 Err(error) => panic!("{error}"),
             }
@@ -35,7 +35,7 @@ async fn a_leader_is_elected_and_all_machines_are_equal() {
             assert_eq!(reply.downcast::<(u64, usize)>().unwrap().0, n);
         }
         assert_eq!(cluster.settled().await, (0..500).collect::<Vec<_>>());
-        // Another one may have taken over since.
+        // Leadership may have changed in the meantime.
         let leader = cluster.leader().await;
         assert!(cluster.nodes[&leader].group.leader().is_some());
         for node in cluster.nodes.values() {
@@ -82,7 +82,7 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_comes_back() {
     let lost = cluster.nodes[&old].group.propose(encode(1000));
     let rest = others(&cluster, old);
     cluster.propose_all_at(&rest, 10..20).await;
-    // It may not know yet that others lead, but it can not confirm that it does.
+    // The old leader may not know that it was replaced, but it cannot confirm its leadership.
     let read = tokio::time::timeout(LONG, cluster.nodes[&old].group.read_barrier());
     assert!(read.await.unwrap().is_err());
     let mut role = cluster.nodes[&old].group.role();
@@ -105,13 +105,13 @@ async fn a_follower_that_was_away_catches_up_from_the_log() {
     let leader = cluster.leader().await;
     let away = others(&cluster, leader)[0];
     let disk = cluster.kill(away);
-    // Snapshots come, but what the other lacks is not purged.
+    // Snapshots are taken, but the entries that the stopped follower lacks are not purged.
     cluster.propose(10..1000).await;
     cluster.nodes[&leader].group.snapshot().await.unwrap();
     cluster.launch(away, disk).await;
     assert_eq!(cluster.settled().await, (0..1000).collect::<Vec<_>>());
 
-    // Now all have it, and it goes.
+    // All replicas have the entries now, so they are purged.
     cluster.propose(1000..1001).await;
     cluster.settled().await;
     let is_gone = async {
@@ -142,7 +142,7 @@ async fn no_more_of_the_log_than_the_bound_is_kept_for_a_node_that_is_down() {
     let away = others(&cluster, cluster.leader().await)[0];
     let disk = cluster.kill(away);
     let mut next = 10;
-    // The others serve, and both of them purge what the one that is away lacks.
+    // The two remaining nodes keep committing, and both purge entries that the stopped node lacks.
     let is_purged = async {
         while cluster
             .nodes
@@ -159,7 +159,7 @@ async fn no_more_of_the_log_than_the_bound_is_kept_for_a_node_that_is_down() {
     assert_eq!(cluster.settled().await, (0..next).collect::<Vec<_>>());
     assert!(cluster.nodes[&away].disk.bounds(GROUP).first >= 200);
 
-    // It is as good as any other: the two that it acknowledges with are a majority.
+    // The restored replica counts toward a quorum again.
     let gone = others(&cluster, away)[0];
     cluster.kill(gone);
     cluster.propose(next..next + 20).await;
@@ -177,7 +177,7 @@ async fn a_read_barrier_on_a_follower_sees_what_was_acknowledged() {
             let node = &cluster.nodes[&id];
             let barriers = (0..10).map(|_| node.group.read_barrier());
             let read_all = futures_util::future::join_all(barriers).await;
-            // On a busy machine there may be an election in between.
+            // On a busy machine an election may make the barriers fail.
             if read_all.iter().any(Result::is_ok) {
                 assert!(node.ledger.numbers().contains(&n));
                 read += 1;
@@ -241,7 +241,7 @@ async fn all_may_stop_and_start_again() {
         next += 30;
         let mut disks = Vec::new();
         for id in 1..=3 {
-            // Once all at the same time, without a word.
+            // In one round, all nodes crash instead of shutting down.
             let disk = if round == 1 {
                 cluster.kill(id)
             } else {
@@ -293,7 +293,7 @@ async fn a_replica_in_memory_that_starts_again_is_whole_again_though_nobody_prop
     }
 }
 
-/// The others can't stand for election before they have its log, and who hands over sends nothing.
+/// The restarted followers cannot campaign before they have the leader's log, and a leader sends nothing during a transfer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lead_that_nobody_takes_is_taken_up_again() {
     let mut cluster = Cluster::start_in_memory(3, 0).await;
@@ -328,7 +328,7 @@ async fn a_replica_in_memory_asks_those_that_are_members_now() {
     cluster.settled().await;
     let now = cluster.members();
     let away = others(&cluster, cluster.leader().await)[0];
-    // It knows of a member that is gone for ever, and not of the one that came instead.
+    // The restarted node's member list includes a permanently removed node and lacks its replacement.
     let stays = others(&cluster, away)[0];
     cluster.set_voters([away, stays, 4].into());
     let disk = cluster.kill(away);
@@ -340,13 +340,13 @@ async fn a_replica_in_memory_asks_those_that_are_members_now() {
     assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
 }
 
-/// The last one that knew goes as soon as it has told the others what there was, and before they have it.
+/// The last intact replica crashes after reporting its log position to the others, but before replicating the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_in_memory_that_wait_for_what_nobody_has_begin_anew() {
     let mut cluster = Cluster::start_in_memory(3, 0).await;
     cluster.propose(0..20).await;
     cluster.settled().await;
-    // It does not lead, so that it hands nothing on before it is elected.
+    // Pick a follower, which cannot replicate its log until it is elected.
     let knows = others(&cluster, cluster.leader().await)[0];
     let forgot = others(&cluster, knows);
     let disks: Vec<_> = forgot.iter().map(|id| (*id, cluster.kill(*id))).collect();
@@ -379,7 +379,7 @@ async fn replicas_in_memory_that_wait_for_what_nobody_has_begin_anew() {
         .expect("it waits for ever");
     cluster.propose(20..40).await;
     let numbers = cluster.settled().await;
-    // On a busy machine the one that knew may have been elected before it went: what it handed on by then stays.
+    // On a busy machine the intact replica may have been elected before it crashed. Entries that it replicated then survive.
     let (old, new) = numbers.split_at(numbers.len().saturating_sub(20));
     assert_eq!(new, (20..40).collect::<Vec<_>>());
     assert!(old.iter().copied().eq(0..old.len() as u64), "{old:?}");
@@ -398,7 +398,8 @@ async fn without_a_majority_nothing_is_acknowledged_or_read() {
     for (id, disk) in disks {
         cluster.launch(id, disk).await;
     }
-    // It was handed over to a leader that came back, so it may be there or not; an acknowledgement means that it is.
+    // The proposal reached a leader that later regained its quorum, so it may or may not be committed. If it was acknowledged,
+    // it must be.
     let was_acknowledged = outcome.await.is_ok();
     let numbers = cluster.settled().await;
     assert_eq!(numbers[..5], [0, 1, 2, 3, 4]);

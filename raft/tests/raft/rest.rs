@@ -1,4 +1,4 @@
-//! Groups in which nothing is written.
+//! Quiescence of idle groups.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use mainstem_raft::Options;
 
 use crate::cluster::{Cluster, LONG, encode};
 
-/// Three nodes, whose groups rest soon.
+/// Starts three nodes whose group quiesces after 100 ms.
 async fn cluster() -> Cluster {
     let options = Options {
         rest_after: Duration::from_millis(100),
@@ -15,7 +15,7 @@ async fn cluster() -> Cluster {
     Cluster::start_with(3, 0, options).await
 }
 
-/// Returns when all replicas that run rest.
+/// Waits until all running replicas are quiescent.
 async fn all_rest(cluster: &Cluster) {
     let rest = async {
         while !cluster.nodes.values().all(|node| node.group.rests()) {
@@ -27,12 +27,12 @@ async fn all_rest(cluster: &Cluster) {
         .expect("somebody does not rest");
 }
 
-/// Whether a group that rested for a while takes a number at the first try, from the same leader.
+/// Whether the group stays quiescent for a while and then commits a proposal on the first attempt, under the same leader.
 async fn goes_on_after_a_rest(cluster: &Cluster, number: u64) -> bool {
     all_rest(cluster).await;
     let group = &cluster.nodes[&cluster.leader().await].group;
     let before = *group.role().borrow();
-    // Longer than a follower that keeps time waits for its leader.
+    // Sleep for longer than the election timeout.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let rested = cluster.nodes.values().all(|node| node.group.rests());
     let is_taken = group.propose(encode(number)).await.is_ok();
@@ -44,7 +44,7 @@ async fn goes_on_after_a_rest(cluster: &Cluster, number: u64) -> bool {
 async fn a_quiet_group_rests_until_something_is_proposed() {
     let cluster = cluster().await;
     cluster.propose(0..10).await;
-    // On a busy machine beats are missed, but not each time.
+    // A busy machine can miss heartbeats, so allow several attempts.
     for number in 10..20 {
         if goes_on_after_a_rest(&cluster, number).await {
             assert!(cluster.settled().await.contains(&number));
@@ -62,7 +62,7 @@ async fn when_the_leader_of_a_group_at_rest_is_killed_another_one_leads() {
     let leader = cluster.leader().await;
     let disk = cluster.kill(leader);
     cluster.propose(10..20).await;
-    // While one is away the others keep time.
+    // The group does not quiesce while a replica is down.
     assert!(cluster.nodes.values().any(|node| !node.group.rests()));
     cluster.launch(leader, disk).await;
     all_rest(&cluster).await;

@@ -1,5 +1,5 @@
-//! A node whose disk is an older one than it was: it is told from one that lost what it never acknowledged. All tests of
-//! replicas look back like this when a node starts: none of what they do may pass for a rollback.
+//! Distinguishes a rolled-back disk from one that lost only unacknowledged writes. All other cluster tests run the same check
+//! whenever a node starts, which guards against false positives.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, LONG, encode};
 use crate::sim::Disk;
 use mainstem_raft::{Options, StartError};
 
-/// A node that does not lead, once whoever leads knows that it has everything.
+/// Returns a follower, once the leader knows that it has caught up.
 async fn follower(cluster: &Cluster) -> u64 {
     let leader = cluster.leader().await;
     let follower = *cluster.nodes.keys().find(|id| **id != leader).unwrap();
@@ -20,7 +20,7 @@ async fn follower(cluster: &Cluster) -> u64 {
 async fn a_disk_that_is_an_older_one_is_noticed_before_it_votes() {
     let mut cluster = Cluster::start(3, 0).await;
     cluster.propose(0..20).await;
-    // On a busy machine another one may lead a moment later, which has not heard of the node.
+    // Retry, because on a busy machine a newly elected leader may not know the node's position.
     for round in 1..=10 {
         let away = follower(&cluster).await;
         let old = cluster.nodes[&away].disk.copy();
@@ -33,7 +33,7 @@ async fn a_disk_that_is_an_older_one_is_noticed_before_it_votes() {
         match cluster.try_launch(away, Disk::from(old)).await {
             Ok(()) => {}
             Err(StartError::RolledBack { .. }) => {
-                // What it really had is no older one.
+                // The node's current disk passes the check.
                 cluster.launch(away, disk).await;
                 let all: Vec<_> = (0..(round + 1) * 20).collect();
                 assert_eq!(cluster.settled().await, all);
@@ -54,7 +54,7 @@ async fn what_was_never_acknowledged_may_be_lost() {
         let group = cluster.nodes[&cluster.leader().await].group.clone();
         let numbers = round * 200..(round + 1) * 200;
         let proposals: Vec<_> = numbers.clone().map(|n| group.propose(encode(n))).collect();
-        // The node dies while entries come, and nothing stays but what was durable.
+        // Crash the node during replication, keeping only durable writes.
         tokio::time::sleep(Duration::from_millis(round % 4)).await;
         let left = cluster.nodes[&away].disk.crash((0, 0));
         cluster.kill(away);
@@ -81,7 +81,7 @@ async fn a_node_that_left_and_came_back_may_have_less() {
     cluster.propose_all_at(&rest, 0..200).await;
     for round in 0..3 {
         cluster.add_learner(&rest, 4).await;
-        // It is killed while it has a part of what it had, and when it has all.
+        // Crash the learner repeatedly, both while it catches up and afterwards.
         for number in 0..5 {
             let disk = cluster.kill(4);
             cluster.launch(4, disk).await;

@@ -1,4 +1,4 @@
-//! Whole clusters in simulated time: no socket, no disk, no waiting.
+//! Clusters in simulated time, without real sockets, disks or sleeps.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ async fn three_nodes(seed: u64, delay: Duration) -> Cluster {
     Cluster::simulate(3, Options::default(), simulated).await
 }
 
-/// Kills whoever leads, ten times. Gives who did, and when it was killed.
+/// Kills the leader ten times. Returns each leader and the time at which it was killed.
 async fn kill_leaders(seed: u64) -> Vec<(u64, Duration)> {
     let began = Instant::now();
     let mut cluster = three_nodes(seed, MS).await;
@@ -46,7 +46,7 @@ async fn the_same_seed_gives_the_same_history() {
     let mut histories = Vec::new();
     for (number, seed) in (1..).zip([1, 1, 2, 3]) {
         histories.push(kill_leaders(seed).await);
-        // Clocks tick in step, for the process: each history begins at the same time of it.
+        // Timer alignment is process-wide, so start each run at the same phase.
         tokio::time::sleep_until(began + number * Duration::from_secs(60)).await;
     }
     assert_eq!(histories[0], histories[1]);
@@ -60,7 +60,7 @@ async fn nodes_may_be_far_apart() {
     assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
 }
 
-/// An operator asks for one node while the cluster hands the lead to another one by itself.
+/// Models an operator's transfer to one node racing with an automatic transfer to another.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_ends_when_another_node_has_taken_the_lead() {
     let cluster = three_nodes(1, MS).await;
@@ -76,7 +76,7 @@ async fn a_transfer_ends_when_another_node_has_taken_the_lead() {
     assert!(begun.elapsed() < 100 * MS, "{:?}", begun.elapsed());
 }
 
-/// Its followers hear it all the time, but what they answer comes too late to count.
+/// The followers keep receiving heartbeats, but their responses arrive too late to count.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_becomes_slow_to_reach_does_not_stop_the_others() {
     for delay in [300 * MS, 600 * MS, 900 * MS, 2000 * MS] {
@@ -87,7 +87,7 @@ async fn a_leader_that_becomes_slow_to_reach_does_not_stop_the_others() {
         cluster.slow_down(slow, delay);
         cluster.propose(10..20).await;
         let leader = cluster.leader().await;
-        // It would be replaced again.
+        // The slow node must not appear responsive, or leadership would be transferred back to it.
         assert!(
             leader == slow || !cluster.nodes[&leader].group.is_heard(slow),
             "{delay:?}"
@@ -95,7 +95,7 @@ async fn a_leader_that_becomes_slow_to_reach_does_not_stop_the_others() {
     }
 }
 
-/// The followers hear it, and would have to wait for their disks whoever leads.
+/// The followers receive heartbeats, and any other leader would have to wait for their disks too.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_followers_wait_for_their_disks_goes_on() {
     let cluster = three_nodes(1, MS).await;

@@ -1,4 +1,4 @@
-//! A replica that the log does not reach any more gets the state as a whole.
+//! Snapshot transfer to replicas whose next entry has been purged.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use crate::sim::Disk;
 use mainstem_raft::{Options, StartError};
 use mainstem_storage::{LogStore, Note};
 
-/// Three nodes whose log is purged up to about its end, and one that waits to be added.
+/// Starts three voters with almost fully purged logs, and a fourth node that waits to be added.
 async fn purged() -> Cluster {
     purged_with(Options::default()).await
 }
@@ -24,7 +24,7 @@ async fn purged_with(options: Options) -> Cluster {
         let node = &cluster.nodes[&id];
         while node.disk.bounds(GROUP).first < 250 {
             node.group.snapshot().await.unwrap();
-            // The floor comes with the next heartbeat.
+            // Followers learn the retention floor from the next heartbeat.
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     }
@@ -45,7 +45,7 @@ async fn a_new_replica_gets_the_state_and_its_entries() {
         assert_eq!(old.get(GROUP, index).unwrap(), new.get(GROUP, index).unwrap());
     }
 
-    // It is as good as any other from then on.
+    // The new replica works as a voter and as the leader.
     let gone = (1..=3).find(|id| *id != leader).unwrap();
     cluster
         .set_members(&[1, 2, 3], (1..=4).filter(|id| *id != gone).collect())
@@ -64,7 +64,7 @@ async fn a_crash_while_a_snapshot_is_installed_does_no_harm() {
     let mut cluster = purged().await;
     let others = [1, 2, 3];
     for steps in [1, 5, 9, 14, 20, 27, 35, 44, 60] {
-        // A node without its log is another one to the leader, which would think that it has all of it.
+        // Reset the membership before wiping the node, or the leader would assume that it still has its log.
         cluster.set_members(&others, BTreeSet::from(others)).await;
         cluster.kill(4);
         let disk = Disk::new();
@@ -101,7 +101,7 @@ async fn a_replica_that_is_rebuilt_slowly_needs_one_snapshot_however_much_is_wri
     tokio::time::timeout(LONG, begun)
         .await
         .expect("no snapshot comes");
-    // Far more than the bound, while it is under way.
+    // Write far more than `max_lag_bytes` during the transfer.
     let leader = &cluster.nodes[&cluster.leader_of(&others).await];
     let (end, term) = (leader.disk.bounds(GROUP).next, leader.group.role().borrow().term);
     let mut next = 300;
@@ -111,9 +111,9 @@ async fn a_replica_that_is_rebuilt_slowly_needs_one_snapshot_however_much_is_wri
     }
     cluster.caught_up(&others, 4).await;
     assert_eq!(cluster.settled().await, (0..next).collect::<Vec<_>>());
-    // Where its log begins says nothing: it purges what a snapshot of its own covers.
+    // Count restored entries. The log's first index proves nothing, because the replica also purges after its own snapshots.
     let restored = disk.restored().len() as u64;
-    // On a busy machine another one may be elected meanwhile, which sends its own.
+    // On a busy machine a newly elected leader may send a second snapshot.
     let is_elected = leader.group.role().borrow().term > term;
     assert!(
         restored <= end || is_elected,
@@ -121,7 +121,7 @@ async fn a_replica_that_is_rebuilt_slowly_needs_one_snapshot_however_much_is_wri
     );
 }
 
-/// The last snapshot has all that was applied, and nothing more comes that would make another one due.
+/// The last snapshot covers all applied entries, and no further writes trigger another one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_kept_for_a_replica_goes_when_it_has_caught_up_though_nobody_proposes() {
     let options = Options {
@@ -158,8 +158,7 @@ async fn what_was_kept_for_a_replica_goes_when_it_has_caught_up_though_nobody_pr
 
 const OTHERS: [u64; 3] = [1, 2, 3];
 
-/// Three nodes, and the disk of a replica that has the first entries, up to an index, and was away until the log was purged
-/// behind them.
+/// Returns a three-voter cluster, and the disk and next index of a stopped learner whose next entry has been purged.
 async fn one_behind() -> (Cluster, Disk, u64) {
     let options = Options {
         dirty_bytes: 512,
@@ -179,7 +178,7 @@ async fn one_behind() -> (Cluster, Disk, u64) {
         let node = &cluster.nodes[&id];
         while node.disk.bounds(GROUP).first <= next + 50 {
             node.group.snapshot().await.unwrap();
-            // That nothing is kept for the replica any more is decided once a second.
+            // The lag check that abandons the replica runs once per second.
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     }
@@ -197,7 +196,7 @@ async fn crashed(disk: &Disk) {
         .expect("nothing crashes");
 }
 
-/// A node that is there again has all that the others have.
+/// Waits for a node to catch up, and asserts that its state and log equal the leader's.
 async fn check_whole(cluster: &Cluster, id: u64) {
     cluster.caught_up(&OTHERS, id).await;
     assert_eq!(cluster.settled().await, (0..300).collect::<Vec<_>>());
@@ -240,7 +239,7 @@ async fn a_replica_that_lost_entries_gets_all() {
 async fn a_crash_while_a_log_gets_what_it_lacks_does_no_harm() {
     let (mut cluster, behind, next) = one_behind().await;
     for steps in (1..60).step_by(2) {
-        // To a leader that knows how far the node was, its older disk is one that was rolled back.
+        // Remove the learner first. A leader that remembers its position would treat the older disk as a rollback.
         cluster.remove_learner(&OTHERS, 4).await;
         let disk = Disk::from(behind.crash((100, 100)));
         cluster.launch(4, disk.clone()).await;
@@ -279,7 +278,7 @@ async fn a_disk_from_the_middle_of_an_installation_is_an_older_one_when_the_node
         match cluster.try_launch(4, Disk::from(old.clone())).await {
             Err(StartError::RolledBack { .. }) => return,
             Err(error) => panic!("{error}"),
-            // On a busy machine another one may lead by now, which has not heard of the node.
+            // On a busy machine a newly elected leader may not know the node's position. Retry.
             Ok(()) => {}
         }
     }

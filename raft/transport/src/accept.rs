@@ -1,4 +1,4 @@
-//! Connections that come in by TCP.
+//! The accept loop of the cluster port.
 
 use std::fmt;
 use std::io;
@@ -12,12 +12,12 @@ use tokio::time::Instant;
 
 use crate::incoming::Incoming;
 
-/// After a connection that could not be taken: at first, and at most.
+/// Initial and maximum delay after a failed `accept`.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
-/// Between two lines of the log about that.
+/// Minimum interval between log messages about failed or rejected connections.
 const SAY: Duration = Duration::from_secs(60);
 
-/// What a listener takes, for ever, but `most` at once: further ones are closed.
+/// Returns the endless stream of accepted connections. Those beyond `max_connections` open ones are closed immediately.
 pub fn connections(listener: TcpListener, most: usize) -> impl Stream<Item = io::Result<Incoming>> {
     let door = Door {
         listener,
@@ -35,13 +35,13 @@ struct Door {
     listener: TcpListener,
     most: usize,
     places: Arc<Semaphore>,
-    /// When the log had a line about a connection that could not be taken.
+    /// The time of the last log message.
     said: Option<Instant>,
 }
 
 impl Door {
-    /// Where the process has no file left to open, the next try waits a while: the connection stays where it is, and who asks for
-    /// it at once again takes a whole core.
+    /// Accepts the next connection. Backs off after an error such as running out of file descriptors: the connection stays in
+    /// the backlog, so retrying immediately would spin.
     async fn take(&mut self) -> Incoming {
         let mut pause = PAUSE.0;
         loop {

@@ -1,4 +1,4 @@
-//! Answers to what came in on one stream.
+//! Responses to the requests of one incoming stream.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,12 +12,12 @@ use tokio::sync::Notify;
 use crate::NodeId;
 use crate::outbox::{FRAME_BYTES, Outbox};
 
-/// The answering side of one stream of a peer.
+/// The response side of one incoming stream.
 pub struct Answers {
     peer: NodeId,
     outbox: Mutex<Outbox>,
     max_bytes: usize,
-    /// Bytes of requests that have no answer yet.
+    /// Total size of the requests that await a response.
     open_bytes: AtomicUsize,
     closed_one: Notify,
 }
@@ -37,7 +37,8 @@ impl Answers {
         self.outbox.lock()
     }
 
-    /// A request is to be answered. Waits while more is open than may be: the peer is then held back by the stream.
+    /// Registers a request and returns its responder. Waits while too many request bytes are outstanding, which applies
+    /// backpressure to the peer.
     pub async fn open(self: &Arc<Answers>, call: u64, body_bytes: usize) -> Answer {
         let bytes = body_bytes + FRAME_BYTES;
         loop {
@@ -62,7 +63,7 @@ impl Answers {
         if let Err(error @ (crate::SendError::Full | crate::SendError::TooLarge)) =
             outbox.push(body, lost, |_| call)
         {
-            // The caller would wait in vain. It learns from the end of the stream.
+            // Closing the stream fails the call, whose caller would otherwise wait for a response that never comes.
             tracing::warn!(peer = self.peer, %error, "cannot send response: closing the RPC stream");
             outbox.close();
         }
@@ -81,7 +82,7 @@ impl Answers {
     }
 }
 
-/// The right to answer one request. Dropped without an answer, the caller is told that there will be none.
+/// Sends the response to one request. If it is dropped unused, the caller gets [`CallError::Lost`](crate::CallError::Lost).
 pub struct Answer {
     answers: Arc<Answers>,
     call: u64,

@@ -1,4 +1,4 @@
-//! What one stream to a peer carries: messages, and calls that wait for their answers.
+//! The sending side of a stream to a peer: one-way messages, and calls that await responses.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use crate::error::{CallError, SendError};
 use crate::outbox::Outbox;
 
-/// Calls of one stream that wait for an answer at most.
+/// Maximum calls per stream that await a response.
 const MAX_CALLS: usize = 65_536;
 
-/// One stream to a peer, from its begin to its end.
+/// The outgoing queue and pending calls of one stream to a peer.
 pub struct Calls {
     state: Mutex<State>,
 }
@@ -27,7 +27,7 @@ pub struct Calls {
 struct State {
     outbox: Outbox,
     waiting: BTreeMap<u64, Call>,
-    /// When data last moved.
+    /// The last time the connection transferred data.
     progress_at: Instant,
     /// The newest call with a response. Requests arrive in order, so all earlier ones have been delivered.
     delivered: u64,
@@ -35,7 +35,7 @@ struct State {
 
 struct Call {
     answer: oneshot::Sender<Result<Bytes, CallError>>,
-    /// From then on, other traffic no longer counts as progress of this call.
+    /// The time the request was known to be delivered. Later traffic does not count as progress of this call.
     delivered_at: Option<Instant>,
 }
 
@@ -55,7 +55,7 @@ impl State {
         } else {
             Ok(frame.body.into_bytes())
         };
-        // The caller may have given up just now.
+        // The caller may have just timed out.
         let _ = call.answer.send(answer);
     }
 
@@ -106,21 +106,21 @@ impl Calls {
         })
     }
 
-    /// Hands responses to their callers. A message without any is the peer's report that requests are arriving.
+    /// Passes responses to their callers. An empty batch is the peer's report that it is still receiving data.
     pub fn received(&self, frames: Vec<Frame>) {
         let mut state = self.lock();
         state.progress_at = Instant::now();
         frames.into_iter().for_each(|frame| state.answered(frame));
     }
 
-    /// The connection is moving data.
+    /// Records that the connection is transferring data.
     pub fn moved(&self) {
         let mut state = self.lock();
         state.progress_at = Instant::now();
         state.outbox.report_progress();
     }
 
-    /// The stream has ended: nobody waits for it any more.
+    /// Fails all pending calls after the stream has closed.
     pub fn close(&self) {
         let (waiting, unsent) = {
             let mut state = self.lock();
@@ -140,14 +140,14 @@ impl Calls {
         self.lock().outbox.poll_frames(cx)
     }
 
-    /// Bytes that wait to be sent, and calls that wait for an answer.
+    /// Returns the queued bytes and the number of pending calls.
     pub fn load(&self) -> (usize, usize) {
         let state = self.lock();
         (state.outbox.bytes(), state.waiting.len())
     }
 }
 
-/// A call that was handed over. Dropping it does not take it back.
+/// A submitted call. Dropping it does not cancel the request.
 pub struct Waiting {
     calls: Arc<Calls>,
     number: u64,
@@ -155,7 +155,7 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// The answer. A call that is not on its way when its time is over is taken back.
+    /// Waits for the response. On a timeout, a request that is still queued is withdrawn.
     pub fn answer(mut self, timeout: Duration) -> impl Future<Output = Result<Bytes, CallError>> + Send {
         let mut deadline = Instant::now() + timeout;
         async move {

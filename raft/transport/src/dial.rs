@@ -1,4 +1,4 @@
-//! Reaching a peer, again and again.
+//! Connects to peers and reconnects after failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +19,15 @@ use crate::watched::Progress;
 use crate::witness::First;
 use crate::{Hello, MeetError, Service};
 
-/// A connection that is not there by then is tried anew.
 const CONNECT: Duration = Duration::from_secs(1);
-/// Time for a greeting.
+/// Timeout for the handshake on a new connection or stream.
 pub const GREETING: Duration = Duration::from_secs(2);
-/// Interval and timeout of HTTP/2 pings. They only keep an idle connection moving: `Watched` detects a dead one.
+/// Interval and timeout of HTTP/2 pings. They only generate traffic on an idle connection: `MonitoredIo` detects a dead one.
 pub const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-/// Between two attempts: at first, and at most.
+/// Initial and maximum delay between connection attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// Keeps up the stream of one service to a peer, until the task is aborted.
+/// Keeps one service's stream to a peer connected, until the task is aborted.
 pub async fn keep(shared: Arc<Shared>, peer: Arc<Peer>, service: Service) {
     let mut pause = PAUSE.0;
     loop {
@@ -38,7 +37,7 @@ pub async fn keep(shared: Arc<Shared>, peer: Arc<Peer>, service: Service) {
                 let why = carry(&shared, &peer, service, calls, frames).await;
                 tracing::info!(peer = peer.id, ?service, "RPC stream to peer closed: {why}");
             }
-            // A node without streams takes no part in groups.
+            // Expected from a client-only node, which has no Raft services.
             Err(StreamError::Status(status)) if status.code() == Code::Unimplemented => {
                 tracing::debug!(
                     peer = peer.id,
@@ -58,7 +57,7 @@ pub async fn keep(shared: Arc<Shared>, peer: Arc<Peer>, service: Service) {
     }
 }
 
-/// A connection, and what came first from its other side.
+/// An established connection, and the first bytes received on it.
 struct Reached {
     client: Client,
     first: First,
@@ -67,7 +66,7 @@ struct Reached {
 }
 
 impl Reached {
-    /// What a call that failed means.
+    /// Diagnoses a failed call on this connection.
     fn why(&self, status: &Status) -> MeetError {
         match status.code() {
             Code::Unauthenticated => MeetError::Login,
@@ -104,7 +103,7 @@ async fn connect(shared: &Shared, address: &str) -> Result<Reached, MeetError> {
         first.clone(),
         progress.clone(),
     );
-    // The timeout of the endpoint is not about resolving a name.
+    // The endpoint's own timeout does not cover DNS resolution.
     let channel = timeout(2 * CONNECT, endpoint.connect_with_connector(connector))
         .await
         .map_err(|_| MeetError::Silent)?
@@ -135,7 +134,7 @@ async fn open(
     let opened = opened.map_err(|_| StreamError::Slow)?;
     let mut frames = opened
         .map_err(|status| match status.code() {
-            // A node there said why.
+            // The peer is a cluster node, and its status explains the rejection.
             Code::FailedPrecondition | Code::Unimplemented => StreamError::Status(status),
             _ => reached.why(&status).into(),
         })?
@@ -153,7 +152,7 @@ async fn open(
     Ok((calls, frames))
 }
 
-/// Takes answers until the stream ends. Says why it ended.
+/// Receives responses until the stream ends, and returns the reason that it ended.
 async fn carry(
     shared: &Shared,
     peer: &Peer,
@@ -175,7 +174,7 @@ async fn carry(
     }
 }
 
-/// A stream that is ready, until this is dropped.
+/// Marks a stream as connected until dropped, and notifies the handler of both changes.
 struct Up<'a> {
     shared: &'a Shared,
     peer: &'a Peer,
@@ -205,7 +204,7 @@ impl Drop for Up<'_> {
     }
 }
 
-/// Asks whoever listens at an address who it is.
+/// Requests the identity of the node at an address.
 pub async fn meet(shared: &Shared, address: &str) -> Result<Hello, MeetError> {
     let mut reached = connect(shared, address).await?;
     let met = reached.client.meet(rpc::request(shared, MeetRequest {})).await;

@@ -1,36 +1,35 @@
-//! Why a call has no answer.
+//! Errors of calls, sends and stream setup.
 
 use crate::{MeetError, NodeId};
 
-/// Why a call has no answer.
+/// The reason that a call has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It was not sent: the peer has no part in it.
+    /// The request was not sent, because the stream is not connected.
     #[error("not connected")]
     Unreachable,
-    /// It was sent, and the connection ended or the peer gave no answer. What became of it is not known.
+    /// The request was sent, but the connection closed or the peer dropped it. Its outcome is unknown.
     #[error("response was lost")]
     Lost,
-    /// There was no answer in time. It may have arrived, or not.
+    /// No response arrived in time. The request may or may not have been delivered.
     #[error("request timed out")]
     TimedOut,
-    /// It was not sent: as much waits for the peer as may wait.
+    /// The request was not sent, because the peer's queue is full.
     #[error("send queue for the peer is full")]
     Full,
-    /// It was not sent: it is larger than [`MAX_BODY_BYTES`](crate::MAX_BODY_BYTES).
+    /// The request was not sent, because it exceeds [`MAX_BODY_BYTES`](crate::MAX_BODY_BYTES).
     #[error("the message is too large")]
     TooLarge,
 }
 
-/// Why a message was not sent.
+/// The reason that a message was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     #[error("not connected")]
     Unreachable,
-    /// As much waits for the peer as may wait.
     #[error("send queue for the peer is full")]
     Full,
-    /// It is larger than [`MAX_BODY_BYTES`](crate::MAX_BODY_BYTES).
+    /// The body exceeds [`MAX_BODY_BYTES`](crate::MAX_BODY_BYTES).
     #[error("the message is too large")]
     TooLarge,
 }
@@ -45,7 +44,7 @@ impl From<SendError> for CallError {
     }
 }
 
-/// Why there is no stream to a peer.
+/// The reason that a stream could not be opened, or was closed.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! Streams that peers open.
+//! Accepts and reads the streams that peers open.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,14 +20,14 @@ use crate::transport::Shared;
 use crate::watched::Origin;
 use crate::{Handler, NodeId, Service};
 
-/// What listens.
+/// The gRPC service behind the cluster port.
 pub struct Inbound {
     shared: Arc<Shared>,
-    /// `None`: closed.
+    /// `None` after shutdown.
     readers: Mutex<Option<Readers>>,
 }
 
-/// Who reads each stream.
+/// The task that reads each incoming stream.
 type Readers = BTreeMap<(NodeId, Service), JoinHandle<()>>;
 
 impl Inbound {
@@ -38,14 +38,14 @@ impl Inbound {
         })
     }
 
-    /// Ends all streams, also those that are being opened.
+    /// Closes all streams, including those still in their handshake.
     pub fn close(&self) {
         let readers = self.readers.lock().take();
         readers.iter().flatten().for_each(|(_, task)| task.abort());
     }
 
-    /// Reads a stream from now on. Another one of the same peer and service ends before anything of this one is taken:
-    /// else what the peer sent last could come first. When all are closed, this one is as well.
+    /// Spawns the reader of a stream, or drops the stream after shutdown. An earlier stream of the same peer and service is
+    /// stopped first, so that its frames cannot be handled after newer ones.
     fn read(&self, reader: Reader, frames: Streaming<Frames>) {
         let mut readers = self.readers.lock();
         let Some(readers) = readers.as_mut() else { return };
@@ -55,7 +55,7 @@ impl Inbound {
         let task = tokio::spawn(async move {
             if let Some(before) = before {
                 before.abort();
-                // It was aborted, or it has ended.
+                // The previous reader was aborted or had already finished.
                 let _ = before.await;
             }
             reader.run(frames).await;
@@ -63,7 +63,7 @@ impl Inbound {
         readers.insert(key, task);
     }
 
-    /// Whether who asks from this address shows the login of the cluster, if there is one.
+    /// Checks the request's credentials, if the cluster requires any.
     pub fn let_in(&self, metadata: &MetadataMap, from: Option<SocketAddr>) -> Result<(), Status> {
         match &self.shared.options.login {
             Some(login) if !login.is_shown(metadata) => {
@@ -95,7 +95,7 @@ impl Inbound {
         Ok((service, handler))
     }
 
-    /// Takes a stream that comes from this address; gives the one of the answers.
+    /// Performs the handshake on an incoming stream, and returns the stream of responses.
     pub async fn accept(
         &self,
         mut frames: Streaming<Frames>,
@@ -112,12 +112,13 @@ impl Inbound {
             let refused = format!("rejected by node {}: {error}", self.shared.options.node_id);
             let line = format!("node {:?} ({from}) rejected: {error}", greeting.name);
             match error {
-                // A node without streams takes no part in groups.
+                // Expected on a client-only node, which has no Raft services.
                 StreamError::Service(_) => {
                     tracing::debug!("{line}");
                     return Status::unimplemented(refused);
                 }
-                // Until it is known that a node has another number, it is tried by the one that it had, by itself as well.
+                // Expected after a node's ID changes: nodes, including this one, dial the old ID until they learn of the new
+                // one.
                 StreamError::Other { .. } | StreamError::Same(_) => tracing::debug!("{line}"),
                 _ => self.shared.complain(&line),
             }
@@ -144,7 +145,7 @@ impl Inbound {
         Ok(outgoing.boxed())
     }
 
-    /// Who this node is.
+    /// This node's identity.
     pub fn hello(&self) -> Hello {
         self.shared.hello()
     }

@@ -1,4 +1,4 @@
-//! A connection that somebody opened. Whether it is a node shows only when it speaks.
+//! An accepted connection, with a deadline for its first bytes.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,13 +12,13 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use crate::dial::GREETING;
 
-/// What HTTP/2 begins with. A node sends it at once, or as much of TLS.
+/// Length of the HTTP/2 preface. A node immediately sends at least this much, with or without TLS.
 const PREFACE_BYTES: usize = 24;
 
-/// It has a place among all of them until it ends, which it does soon if nothing comes over it.
+/// Holds a connection permit until it is closed. Reads time out unless the preface arrives promptly.
 pub struct Incoming {
     stream: TcpStream,
-    /// `None`: the beginning has come.
+    /// `None` once the preface has arrived.
     beginning: Option<Beginning>,
     _place: OwnedSemaphorePermit,
 }

@@ -1,9 +1,9 @@
-//! Bytes between the nodes of a cluster.
+//! RPC transport between the nodes of a cluster.
 //!
-//! Owns connections: one TCP connection and one bidirectional gRPC stream for each peer and each [`Service`], so that a
-//! large transfer never delays a heartbeat. Each node dials its peers for what it sends; answers come back on the same
-//! stream. What waits is bounded in bytes, a call times out when it makes no progress, and a peer that hangs holds up nobody
-//! else. Only it and `mainstem-rpc` use tonic. It must never know what the bytes mean.
+//! Each peer and [`Service`] gets its own TCP connection and bidirectional gRPC stream, so that a large transfer never delays a
+//! heartbeat. A node dials its peers to send requests, and responses return on the same stream. Queues are limited in bytes, a
+//! call times out when it makes no progress, and a hung peer does not block the others. Only this crate and `mainstem-rpc` use
+//! tonic. Payloads are opaque to it.
 
 mod accept;
 mod answers;
@@ -38,26 +38,26 @@ pub use unmet::MeetError;
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 
-/// A node's number. Never used again for another node.
+/// A node's ID. It is never reused for another node.
 pub type NodeId = u64;
 
-/// The version of the protocol between nodes. A node of another one is refused.
+/// Version of the protocol between nodes. Peers with a different version are refused.
 const PROTOCOL: u32 = 1;
 
-/// The level of a node that says none.
+/// The format version assumed for a node that announces none.
 const FIRST_LEVEL: u32 = 1;
 
-/// What a stream is for.
+/// The purpose of a stream. Each peer has one stream per service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Service {
-    /// Entries of logs.
+    /// Raft log entries.
     Append = 1,
-    /// Heartbeats, votes and what else must not wait.
+    /// Heartbeats, votes and other latency-sensitive requests.
     Beat = 2,
-    /// State of groups as a whole.
+    /// Raft snapshots.
     Snapshot = 3,
-    /// Messages for subscribers.
+    /// Live messages for subscribers.
     Live = 4,
     /// Requests of the streams service.
     Ask = 5,
@@ -81,17 +81,17 @@ impl Service {
     }
 }
 
-/// Who takes what comes in for a service. None of its methods may block: they run where the peer's stream is read.
+/// Receives a service's incoming traffic. The methods run on the task that reads the peer's stream, so they must not block.
 pub trait Handler: Send + Sync + 'static {
-    /// Something that wants no answer. In the order in which the peer sent it, together with requests.
+    /// Handles a one-way message. Messages and requests arrive in the order in which the peer sent them.
     fn message(&self, from: NodeId, body: Bytes);
 
-    /// Something that wants an answer, which may be given later, from anywhere, in any order.
+    /// Handles a request. The response may be sent later, from any task and in any order.
     fn request(&self, from: NodeId, body: Bytes, answer: Answer);
 
-    /// This node's stream to the peer for this service is ready.
+    /// Called when this node's outgoing stream to the peer is connected.
     fn up(&self, _peer: NodeId) {}
 
-    /// It is not ready any more. What was sent and not answered may have arrived, or not.
+    /// Called when that stream is closed. Requests without a response may or may not have been delivered.
     fn down(&self, _peer: NodeId) {}
 }

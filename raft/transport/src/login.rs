@@ -1,4 +1,4 @@
-//! A user and password that nodes show each other. Without TLS who listens on the network reads them.
+//! Username and password authentication between nodes. Without TLS the credentials are sent in the clear.
 
 use std::fmt;
 
@@ -6,10 +6,10 @@ use subtle::ConstantTimeEq as _;
 use tonic::Request;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-/// Where it stands in a request.
+/// The gRPC metadata key of the credentials.
 const KEY: &str = "login-bin";
 
-/// What a node shows to others.
+/// The credentials that a node presents to its peers.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
@@ -17,14 +17,14 @@ pub struct Login {
 }
 
 impl fmt::Debug for Login {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Login({:?})", self.user)
     }
 }
 
 impl Login {
-    /// Neither of the two holds a zero byte: a configuration is text.
+    /// Joins user and password with a zero byte, which neither can contain because the configuration is text.
     fn bytes(&self) -> Vec<u8> {
         [self.user.as_bytes(), self.password.as_bytes()].join(&0)
     }
@@ -34,7 +34,7 @@ impl Login {
         request.metadata_mut().insert_bin(KEY, value);
     }
 
-    /// Takes as long wherever the first difference is.
+    /// Whether the request carries these credentials. Compares in constant time.
     pub(crate) fn is_shown(&self, by: &MetadataMap) -> bool {
         let shown = by.get_bin(KEY).and_then(|shown| shown.to_bytes().ok());
         shown.is_some_and(|shown| bool::from(shown.as_ref().ct_eq(&self.bytes())))

@@ -1,4 +1,4 @@
-//! The network as the transport sees it. It is TCP, unless something else is passed in.
+//! The network abstraction under the transport. The default is TCP.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,21 +16,21 @@ use tonic::codegen::{Service, StdError};
 use crate::watched::{Progress, Watched, tune};
 use crate::witness::{First, Witness};
 
-/// Bytes both ways between two nodes, in order, until one of them ends it.
+/// An ordered, bidirectional byte stream between two nodes.
 pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Wire for T {}
 
-/// How other nodes are reached.
+/// A replacement for TCP, such as a simulated network.
 pub trait Network: Debug + Send + Sync + 'static {
-    /// Reaches who listens at an address, `host:port`. Given up when it takes too long.
+    /// Connects to `host:port`. The caller applies a timeout.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>>;
 }
 
-/// The way to a node as tonic wants it.
+/// The connector through which tonic opens connections.
 pub struct Connector {
     way: Way,
-    /// What came first from there.
+    /// Captures the first bytes that the peer sends.
     first: First,
     progress: Progress,
 }
@@ -41,7 +41,7 @@ enum Way {
 }
 
 impl Connector {
-    /// `network`: `None` is TCP. An address that does not answer within `patience` is given up.
+    /// Uses TCP, with `connect_timeout`, if `network` is `None`.
     pub fn new(
         network: Option<Arc<dyn Network>>,
         patience: Duration,

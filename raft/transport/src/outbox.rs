@@ -1,4 +1,4 @@
-//! Frames that wait to be sent on one stream.
+//! The send queue of one stream.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
@@ -8,13 +8,13 @@ use mainstem_rpc::{Body, Frame, MAX_BODY_BYTES};
 
 use crate::error::SendError;
 
-/// Frames that wait are sent together, up to about this many bytes: many small ones cost one write.
+/// Queued frames are batched up to about this size, so that many small ones cost one write.
 const TOGETHER_BYTES: usize = 256 << 10;
 
-/// What a frame costs besides its body.
+/// Overhead counted for each frame in addition to its body.
 pub const FRAME_BYTES: usize = 64;
 
-/// Frames in order, bounded in bytes.
+/// A FIFO queue of frames, limited in bytes.
 pub struct Outbox {
     max_bytes: usize,
     bytes: usize,
@@ -22,14 +22,14 @@ pub struct Outbox {
     /// Number of the next frame.
     next: u64,
     greeting: Option<Greeting>,
-    /// A message is due even without frames: it tells the peer that its data is arriving.
+    /// Send a message even if no frames are queued, to show the peer that its data is arriving.
     is_report_due: bool,
     is_closed: bool,
     waker: Option<Waker>,
 }
 
 impl Outbox {
-    /// The greeting goes first.
+    /// Creates a queue that sends `greeting` before any frame.
     pub fn new(max_bytes: usize, greeting: Greeting) -> Outbox {
         Outbox {
             max_bytes,
@@ -43,13 +43,13 @@ impl Outbox {
         }
     }
 
-    /// Bytes that wait.
+    /// Total size of the queued frames.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Puts a frame behind the others. `call` is given the frame's number, and gives back what stands in it. A frame that
-    /// is larger than the bound is taken when nothing else waits.
+    /// Queues a frame and returns its number. `call` maps that number to the frame's call ID. A frame larger than the limit is
+    /// accepted only into an empty queue.
     pub fn push(&mut self, body: Body, lost: bool, call: impl FnOnce(u64) -> u64) -> Result<u64, SendError> {
         let length = body.len();
         if self.is_closed {
@@ -71,7 +71,7 @@ impl Outbox {
         Ok(number)
     }
 
-    /// Takes a frame back. Does nothing if it is on its way already.
+    /// Removes a frame from the queue, unless it has already been sent.
     pub fn withdraw(&mut self, number: u64) {
         if let Ok(at) = self.frames.binary_search_by_key(&number, |(number, _)| *number)
             && let Some((_, frame)) = self.frames.remove(at)
@@ -80,7 +80,7 @@ impl Outbox {
         }
     }
 
-    /// Nothing is taken or sent from now on. Gives the numbers of what was not sent.
+    /// Closes the queue and returns the numbers of the unsent frames.
     pub fn close(&mut self) -> Vec<u64> {
         self.is_closed = true;
         self.bytes = 0;
@@ -99,7 +99,7 @@ impl Outbox {
         }
     }
 
-    /// What is to be sent next; `None` when closed.
+    /// Polls for the next batch to send. Returns `None` once closed.
     pub fn poll_frames(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frames>> {
         if self.is_closed {
             return Poll::Ready(None);

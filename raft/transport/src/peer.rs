@@ -1,4 +1,4 @@
-//! A peer, and the lanes to it.
+//! A peer and its outgoing streams.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,17 +15,17 @@ pub struct Peer {
     pub id: NodeId,
     /// Host and port.
     pub address: String,
-    /// As it said last.
+    /// The format version in the peer's latest handshake.
     level: AtomicU32,
     lanes: [Lane; Service::ALL.len()],
     tasks: Mutex<Vec<AbortHandle>>,
 }
 
-/// The stream of one service to a peer, when there is one.
+/// Holds one service's stream to a peer while it is connected.
 #[derive(Default)]
 pub struct Lane(ArcSwapOption<Calls>);
 
-/// How a peer is reached.
+/// The connection status of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     pub id: NodeId,
@@ -35,14 +35,14 @@ pub struct PeerStatus {
     pub lanes: Vec<LaneStatus>,
 }
 
-/// How the stream of one service is.
+/// The status of one service's stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LaneStatus {
     pub service: Service,
     pub is_connected: bool,
-    /// Bytes that wait to be sent.
+    /// Bytes queued for sending.
     pub waiting_bytes: usize,
-    /// Calls that wait for an answer.
+    /// Calls that await a response.
     pub waiting_calls: usize,
 }
 
@@ -65,7 +65,7 @@ impl Peer {
         self.level.load(Ordering::Relaxed)
     }
 
-    /// It greets with this level; 0: with none.
+    /// Records the format version from a handshake, where 0 means that none was announced.
     pub fn set_level(&self, level: u32) {
         self.level.store(level.max(FIRST_LEVEL), Ordering::Relaxed);
     }
@@ -74,7 +74,7 @@ impl Peer {
         self.tasks.lock().push(task);
     }
 
-    /// Ends all connections, for good.
+    /// Closes all connections and stops reconnecting.
     pub fn let_go(&self) {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.iter().for_each(AbortHandle::abort);

@@ -16,7 +16,7 @@ use crate::inbound::Inbound;
 use crate::transport::Shared;
 use crate::watched::Origin;
 
-/// The largest message: the largest body, or several small ones.
+/// Maximum gRPC message size. It fits the largest body, or a batch of small ones.
 const MAX_MESSAGE_BYTES: usize = 2 * MAX_BODY_BYTES;
 
 pub type Client = ClusterClient<Channel>;
@@ -25,7 +25,7 @@ pub fn client(channel: Channel) -> Client {
     Client::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 
-/// A request with this node's credentials.
+/// Builds a request with this node's credentials.
 pub fn request<T>(shared: &Shared, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(login) = &shared.options.shown {
@@ -34,7 +34,7 @@ pub fn request<T>(shared: &Shared, message: T) -> Request<T> {
     request
 }
 
-/// Credentials are checked before a request's body is read.
+/// Builds the gRPC service. Credentials are checked before a request's body is read.
 pub fn server(inbound: Arc<Inbound>) -> InterceptedService<ClusterServer<Inbound>, impl Interceptor + Clone> {
     let server = ClusterServer::from_arc(Arc::clone(&inbound)).max_decoding_message_size(MAX_MESSAGE_BYTES);
     InterceptedService::new(server, move |request: Request<()>| {

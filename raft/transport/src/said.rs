@@ -1,33 +1,33 @@
-//! What goes on failing is said now and then, not each time.
+//! Rate limiting for log messages about persistent failures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Nodes start one after the other: what ends by itself in this time is not worth a word.
+/// Failures shorter than this are not logged, because nodes do not all start at the same time.
 const GRACE: Duration = Duration::from_secs(1);
-/// What did not happen for so long had ended.
+/// A failure that has not recurred for this long is considered resolved.
 const REST: Duration = Duration::from_secs(10);
-/// Before the same is said again: at first, and at most.
+/// Initial and maximum interval before a message is repeated.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(600));
-/// Lines that are known, at most.
+/// Maximum distinct messages tracked.
 const MOST: usize = 256;
 
-/// Lines of the log that would be written again and again.
+/// Tracks repeated log messages by their text.
 #[derive(Debug, Default)]
 pub struct Said(BTreeMap<String, Line>);
 
 #[derive(Debug)]
 struct Line {
     last: Instant,
-    /// When it is due.
+    /// The earliest time at which to log the message.
     next: Instant,
     pause: Duration,
 }
 
 impl Said {
-    /// There is reason for a line; `true`: it is to be written.
+    /// Records an occurrence of `line`, and returns whether to log it now.
     pub fn is_due(&mut self, line: &str, now: Instant) -> bool {
         self.0.retain(|_, line| now.duration_since(line.last) < REST);
         if self.0.len() >= MOST && !self.0.contains_key(line) {
@@ -52,7 +52,7 @@ impl Said {
 mod tests {
     use super::*;
 
-    /// The seconds in which a line is written for which there is reason four times a second.
+    /// Reports a failure four times per second for `duration_s`, and returns the seconds in which it is logged.
     fn seconds(said: &mut Said, start: Instant, of: u64) -> Vec<u64> {
         let quarters = (0..of * 4).filter(|quarter| {
             let now = start + Duration::from_millis(quarter * 250);
@@ -65,7 +65,7 @@ mod tests {
     fn what_goes_on_is_said_now_and_then() {
         let (mut said, start) = (Said::default(), Instant::now());
         assert_eq!(seconds(&mut said, start, 300), [1, 31, 91, 211]);
-        // It ended, and came again.
+        // The failure was resolved and then recurs.
         let later = start + Duration::from_secs(400);
         assert_eq!(seconds(&mut said, later, 20), [1]);
         assert!(!said.is_due("n1: timed out", later + Duration::from_secs(20)));

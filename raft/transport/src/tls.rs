@@ -1,4 +1,4 @@
-//! TLS between nodes: each shows a certificate of the cluster's authority, and asks for one.
+//! Mutual TLS between nodes, with certificates signed by the cluster's CA.
 
 use std::fmt;
 use std::future::ready;
@@ -19,29 +19,29 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use crate::network::Wire;
 
-/// Time for a handshake with a node that connects.
+/// Timeout of an incoming TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(2);
-/// Handshakes at once; further connections wait for them.
+/// Maximum concurrent handshakes. Further connections wait.
 const MAX_HANDSHAKES: usize = 64;
 
-/// What nodes prove themselves with. Clones are the same: what one of them [takes over](Tls::renew), all have.
+/// A node's TLS configuration. Clones share it, so [renewing](Tls::renew) one updates all.
 #[derive(Clone)]
 pub struct Tls(Arc<ArcSwap<Proof>>);
 
 struct Proof {
-    /// For connections that this node opens.
+    /// The client certificate and key, for outgoing connections.
     identity: Identity,
     authority: Certificate,
-    /// For those that others open.
+    /// Terminates TLS on incoming connections.
     acceptor: TlsAcceptor,
 }
 
 impl Tls {
-    /// `certificate` must be good for both sides of a connection, and for the host of the address by which the node is
-    /// reached. All three are PEM.
+    /// All arguments are PEM. `certificate` must be valid for both client and server authentication, and for the host at which
+    /// peers reach this node.
     ///
     /// # Errors
-    /// One of the three can not be used, or certificate and key do not belong together.
+    /// An argument is unusable, or the key does not match the certificate.
     pub fn new(certificate: &[u8], key: &[u8], authority: &[u8]) -> Result<Tls, TlsError> {
         let proof = Proof {
             identity: Identity::from_pem(certificate, key),
@@ -52,12 +52,12 @@ impl Tls {
         Ok(Tls(Arc::new(ArcSwap::from_pointee(proof))))
     }
 
-    /// Connections are made with what `other` has from now on. Those that there are stay.
+    /// Uses the certificates of `other` for new connections. Existing connections are unaffected.
     pub fn renew(&self, other: &Tls) {
         self.0.store(other.0.load_full());
     }
 
-    /// The connections that prove themselves. Who does not, or takes too long, is closed.
+    /// Performs the TLS handshake on each connection, and drops those that fail it or time out.
     pub(crate) fn accept<W: Wire>(
         &self,
         connections: impl Stream<Item = io::Result<W>>,
@@ -72,7 +72,7 @@ impl Tls {
             .filter_map(|shaken| ready(shaken.transpose()))
     }
 
-    /// `host`: what the other side's certificate must be good for.
+    /// Configures `endpoint` for TLS, requiring a peer certificate that is valid for `host`.
     pub(crate) fn dial(&self, endpoint: Endpoint, host: &str) -> Result<Endpoint, tonic::transport::Error> {
         self.0.load().dial(endpoint, host)
     }
@@ -112,20 +112,20 @@ fn server_config(certificate: &[u8], key: &[u8], authority: &[u8]) -> Result<Ser
             PrivateKeyDer::from_pem_slice(key).map_err(TlsError::of)?,
         )?;
     config.alpn_protocols.push(b"h2".to_vec());
-    // Who resumes a session shows no certificate: that the one of before has expired since would go unnoticed.
+    // Disable session resumption: it skips the certificate check, so an expired certificate would go unnoticed.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
 }
 
 impl fmt::Debug for Tls {
-    /// Without the key.
+    /// Omits the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Tls")
     }
 }
 
-/// Certificate, key or authority can not be used.
+/// The certificate, key or CA is unusable.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct TlsError(String);

@@ -1,4 +1,4 @@
-//! All of a node's streams.
+//! The [`Transport`]: a node's streams to and from all peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -32,40 +32,40 @@ use crate::tls::Tls;
 use crate::watched::{Progress, Watched};
 use crate::{CallError, FIRST_LEVEL, Handler, Hello, MeetError, NodeId, PROTOCOL, SendError, Service, dial};
 
-/// What a stream may have on its way before the receiver has read it.
+/// HTTP/2 flow control window.
 pub const WINDOW_BYTES: u32 = 8 << 20;
-/// The largest piece that HTTP/2 cuts a stream into.
+/// Maximum HTTP/2 frame size.
 const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 
-/// How long a peer's stream waits for who takes it. Less than the peer waits for an answer.
+/// Time that an incoming stream waits for its handler to be registered. Shorter than the peer's handshake timeout.
 const STARTING: Duration = Duration::from_secs(1);
 
-/// Nodes that opened streams and were not looked at, at most.
+/// Maximum discovered nodes held until [`Transport::take_discovered`] collects them.
 const MAX_MET: usize = 64;
 
-/// How a node takes part.
+/// Settings of a node's transport.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// This node's number.
+    /// This node's ID.
     pub node_id: NodeId,
-    /// Nodes of another cluster are refused.
+    /// The cluster's name. Nodes with a different one are refused.
     pub cluster: String,
     /// This node's name, for logs.
     pub name: String,
-    /// The newest formats that this node understands, for its peers to know. What they are is its owner's business.
+    /// The newest format version that this node supports. The transport only announces and compares it.
     pub level: u32,
-    /// Bytes that wait to be sent to one peer for one service, at most; and bytes of one peer's requests of one service
-    /// that have no answer yet. One message that is larger is taken alone.
+    /// Limit per peer and service on queued outgoing bytes, and separately on incoming requests that await a response. A single
+    /// larger message is accepted if nothing else is pending.
     pub max_waiting_bytes: usize,
-    /// Connections by TCP that others have opened, at most. A peer has one for each [`Service`].
+    /// Maximum incoming TCP connections. Each peer opens one per [`Service`].
     pub max_connections: usize,
-    /// `None`: who reaches the port may read and write everything.
+    /// `None` disables encryption and certificate checks on the cluster port.
     pub tls: Option<Tls>,
-    /// What others have to show.
+    /// The credentials that peers must present.
     pub login: Option<Login>,
-    /// What this node shows.
+    /// The credentials that this node presents.
     pub shown: Option<Login>,
-    /// How peers are reached; `None`: by TCP. Who is reached by another way takes connections with
+    /// A custom network for reaching peers; `None` uses TCP. With a custom network, pass incoming connections to
     /// [`accept`](Transport::accept).
     pub network: Option<Arc<dyn Network>>,
 }
@@ -92,32 +92,32 @@ pub struct Transport {
     shared: Arc<Shared>,
     runtime: Handle,
     peers: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
-    /// Held while the peers change.
+    /// Serializes changes to `peers`.
     changing: Mutex<()>,
 }
 
-/// What all streams know.
+/// State shared by all streams.
 pub struct Shared {
     pub options: Options,
     handlers: [OnceLock<Arc<dyn Handler>>; Service::ALL.len()],
-    /// Told when there is one more.
+    /// Notified when a handler is registered.
     served: Notify,
     hello: Mutex<Hello>,
     deaf_to: ArcSwap<BTreeSet<NodeId>>,
-    /// Nodes that are no part of the cluster any more.
+    /// Nodes that were removed from the cluster.
     gone: ArcSwap<BTreeSet<NodeId>>,
-    /// Nodes that understand less are no peers.
+    /// Nodes with an older format version are refused.
     required_level: AtomicU32,
-    /// Told when a node has opened a stream.
+    /// Notified when a node opens a stream.
     pub opened: Notify,
-    /// Nodes that did, and where they are reached.
+    /// Addresses of the nodes that recently opened streams.
     met: Mutex<BTreeMap<NodeId, String>>,
-    /// What was said of those that can not be peers.
+    /// Throttles log messages about failed connections.
     said: Mutex<Said>,
 }
 
 impl Shared {
-    /// `to`: the node that is meant; 0: whoever reads it.
+    /// Builds the handshake for node `to`, where 0 means any node.
     pub fn greeting(&self, service: Service, to: NodeId) -> Greeting {
         let hello = self.hello();
         Greeting {
@@ -133,7 +133,7 @@ impl Shared {
         }
     }
 
-    /// A node has opened a stream, from this address: it may be one that nobody knew.
+    /// Records the address of a node that opened a stream, since it may not be a known peer yet.
     pub fn meet(&self, greeting: &Greeting, from: Option<SocketAddr>) {
         if let Some(address) = peer_address(greeting, from) {
             let mut met = self.met.lock();
@@ -144,7 +144,7 @@ impl Shared {
         self.opened.notify_one();
     }
 
-    /// Whether what greets so may be a peer.
+    /// Checks that the sender of a handshake is an acceptable peer.
     pub fn check(&self, greeting: &Greeting) -> Result<(), StreamError> {
         if greeting.protocol != PROTOCOL {
             return Err(StreamError::Protocol(greeting.protocol));
@@ -168,7 +168,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Something keeps this node from another: that is said now and then, while it goes on.
+    /// Logs a connection problem as a warning at a limited rate, and otherwise at debug level.
     pub fn complain(&self, line: &str) {
         let mut said = self.said.lock();
         match said.is_due(line, Instant::now()) {
@@ -185,7 +185,7 @@ impl Shared {
         self.handlers[service.place()].get()
     }
 
-    /// The same for a peer, which may be faster than this node's start.
+    /// Returns a service's handler, waiting briefly because a peer may connect before this node has registered it.
     pub async fn await_handler(&self, service: Service) -> Option<Arc<dyn Handler>> {
         let until = Instant::now() + STARTING;
         loop {
@@ -201,7 +201,7 @@ impl Shared {
         self.hello.lock().clone()
     }
 
-    /// A node that is gone may ask whether it is, and nothing else.
+    /// Restricts a removed node to [`Service::Ask`], through which it can learn of its removal.
     pub fn check_service(&self, from: NodeId, service: Service) -> Result<(), StreamError> {
         match service == Service::Ask || !self.gone.load().contains(&from) {
             true => Ok(()),
@@ -215,7 +215,8 @@ impl Shared {
     }
 }
 
-/// Where the sender of a greeting is reached. One that listens on all interfaces is at its source address, on its own port.
+/// Returns the address of a handshake's sender. For a node that listens on all interfaces, that is its source IP with its
+/// announced port.
 fn peer_address(greeting: &Greeting, from: Option<SocketAddr>) -> Option<String> {
     match from.filter(|_| greeting.anywhere) {
         Some(from) => {
@@ -227,7 +228,7 @@ fn peer_address(greeting: &Greeting, from: Option<SocketAddr>) -> Option<String>
 }
 
 impl Transport {
-    /// Must be called on a tokio runtime: its streams live there.
+    /// Must be called on a tokio runtime, which then runs the transport's streams.
     pub fn new(options: Options) -> Arc<Transport> {
         let hello = Hello {
             cluster: options.cluster.clone(),
@@ -258,7 +259,8 @@ impl Transport {
         self.shared.options.node_id
     }
 
-    /// Who takes what comes in for a service. Once each; a second one is ignored. Peers that are there before wait a moment.
+    /// Registers a service's handler, and notifies it of peers that are already connected. A second handler for the same service
+    /// is ignored.
     pub fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
         if self.shared.handlers[service.place()]
             .set(handler.clone())
@@ -277,7 +279,7 @@ impl Transport {
         }
     }
 
-    /// Takes connections by TCP until `stop` is true, then ends them all.
+    /// Accepts TCP connections until `stop` is true, then closes them all.
     #[crate::boxed]
     pub async fn listen(
         &self,
@@ -290,7 +292,7 @@ impl Transport {
             .await
     }
 
-    /// Takes connections from wherever they come until `stop` is true, then ends them all.
+    /// Serves the given connections until `stop` is true, then closes them all.
     pub async fn accept<W: Wire + Connected>(
         &self,
         connections: impl Stream<Item = io::Result<W>>,
@@ -310,7 +312,7 @@ impl Transport {
     ) -> io::Result<()> {
         let inbound = Inbound::new(self.shared.clone());
         let stopped = async {
-            // Without anyone who could say so, it never stops.
+            // If the sender is dropped, never stop.
             if stop.wait_for(|stop| *stop).await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -327,8 +329,8 @@ impl Transport {
             .map_err(io::Error::other)
     }
 
-    /// Where peers are. Those that are not named any more are let go. New ones are dialled in the background, with
-    /// growing pauses, for ever. This node itself is left out.
+    /// Sets the peers and their addresses, ignoring this node. Omitted peers are disconnected. New ones are dialed in the
+    /// background, and retried indefinitely with backoff.
     pub fn set_peers(self: &Arc<Self>, peers: BTreeMap<NodeId, String>) {
         let _changing = self.changing.lock();
         let before = self.peers.load_full();
@@ -361,12 +363,12 @@ impl Transport {
         peer
     }
 
-    /// Returns when some node has opened a stream to this one since the last return: it may be one that nobody knew.
+    /// Waits until a node, possibly an unknown one, has opened a stream to this one since the previous call returned.
     pub async fn opened(&self) {
         self.shared.opened.notified().await;
     }
 
-    /// Nodes that opened streams to this one since the last call, and where they are reached.
+    /// Takes the nodes that opened streams to this one since the last call, with their addresses.
     pub fn take_met(&self) -> BTreeMap<NodeId, String> {
         std::mem::take(&mut *self.shared.met.lock())
     }
@@ -375,8 +377,7 @@ impl Transport {
         self.peers.load().values().map(|peer| peer.status()).collect()
     }
 
-    /// The newest formats that a node understands, as it said last: 1, if it has not been heard of yet, or is so old that it says
-    /// nothing.
+    /// The newest format version that a node announced. It is 1 if the node has never connected or is too old to announce one.
     pub fn level(&self, node: NodeId) -> u32 {
         match node == self.node_id() {
             true => self.shared.options.level,
@@ -388,7 +389,7 @@ impl Transport {
         }
     }
 
-    /// Whether the stream of a service to a peer is ready.
+    /// Whether a service's stream to a peer is connected.
     pub fn is_connected(&self, to: NodeId, service: Service) -> bool {
         let peers = self.peers.load();
         peers
@@ -396,8 +397,8 @@ impl Transport {
             .is_some_and(|peer| peer.lane(service).calls().is_some())
     }
 
-    /// One request, one answer. Requests to one peer and service arrive in the order of the calls: a request is handed
-    /// over when this is called, not when the future is first polled, and dropping the future does not take it back.
+    /// Sends a request and returns a future for its response. Requests to one peer and service arrive in call order: the request
+    /// is queued by the call, not by the first poll, and dropping the future does not cancel it.
     ///
     /// `timeout` limits the time without progress: it restarts while this request, or data before it, is being transferred.
     pub fn call<B: Into<Body>>(
@@ -419,7 +420,7 @@ impl Transport {
         async move { handed_over?.await }
     }
 
-    /// In order with calls, without an answer.
+    /// Sends a one-way message, ordered with calls.
     pub fn send(&self, to: NodeId, service: Service, body: impl Into<Body>) -> Result<(), SendError> {
         let peers = self.peers.load();
         let peer = peers.get(&to).ok_or(SendError::Unreachable)?;
@@ -427,10 +428,10 @@ impl Transport {
         calls.send(body.into())
     }
 
-    /// Asks whoever listens at an address who it is. Why nobody of the cluster is met there is said in the log, now and then.
+    /// Requests the identity of the node at an address. Failures are also logged, at a limited rate.
     ///
     /// # Errors
-    /// Nobody answers, or nobody who belongs to this node's cluster.
+    /// The address does not respond, or is not a node of this cluster.
     pub async fn hello(&self, address: &str, patience: Duration) -> Result<Hello, MeetError> {
         let met = tokio::time::timeout(patience, dial::meet(&self.shared, address)).await;
         let met = met.unwrap_or(Err(MeetError::Silent));
@@ -445,23 +446,23 @@ impl Transport {
         met.inspect_err(|why| self.shared.is_not_met(address, why))
     }
 
-    /// What this node answers to whoever asks who it is.
+    /// Sets this node's response to identity requests.
     pub fn set_hello(&self, hello: Hello) {
         *self.shared.hello.lock() = hello;
     }
 
-    /// These nodes are no part of the cluster any more, whatever they think: the streams that they open are refused, but for
-    /// [`Service::Ask`], where they are told so.
+    /// Sets the nodes that were removed from the cluster. Their streams are refused, except for [`Service::Ask`], through which
+    /// they learn of their removal.
     pub fn set_gone(&self, nodes: BTreeSet<NodeId>) {
         self.shared.gone.store(Arc::new(nodes));
     }
 
-    /// Formats of this level are in use: streams of nodes that do not understand them are refused.
+    /// Refuses streams of nodes that do not support this format version. The requirement never decreases.
     pub fn require_level(&self, level: u32) {
         self.shared.required_level.fetch_max(level, Ordering::Relaxed);
     }
 
-    /// Drops all that comes from these nodes, as a network does that is cut: for tests of faults.
+    /// Drops all traffic from these nodes, to simulate a network partition in tests.
     pub fn set_deaf_to(&self, peers: BTreeSet<NodeId>) {
         self.shared.deaf_to.store(Arc::new(peers));
     }

@@ -1,10 +1,10 @@
-//! Why nobody who could be a peer is met at an address, in words for whoever runs the nodes.
+//! Diagnoses failed connections to peers, in messages meant for operators.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::iter::successors;
 
-/// Why nobody who could be a peer is met at an address.
+/// The reason that no usable peer was found at an address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MeetError {
     #[error("invalid address")]
@@ -51,34 +51,34 @@ pub enum MeetError {
     },
 }
 
-/// The errors of rustls have no kinds that go through everything in between: these are the beginnings of what they say.
+/// Prefixes of rustls error messages. Its error kinds do not survive the intermediate layers, so the text is matched.
 const CERTIFICATE: &str = "invalid peer certificate: ";
 const ALERT: &str = "received fatal alert: ";
 const UNKNOWN_CA: &str = "UnknownCA";
-/// What hyper and h2 say of a connection that ended.
+/// Fragments of hyper's and h2's messages for a closed connection.
 const ENDED: [&str; 2] = ["closed", "broken pipe"];
-/// The same of hyper, where a name does not resolve.
+/// Hyper's message for a failed name lookup.
 const NAME: &str = "dns error";
 
 impl MeetError {
-    /// What an error means, and the first bytes that came from there.
+    /// Diagnoses a failure from its error and the first bytes that the other side sent.
     pub fn of(error: &(dyn Error + 'static), first: &[u8], has_tls: bool) -> MeetError {
         of_bytes(first, has_tls).unwrap_or_else(|| of_error(error, first.is_empty()))
     }
 }
 
-/// Who begins so is known.
+/// Recognizes the other side's protocol by its first bytes.
 fn of_bytes(first: &[u8], has_tls: bool) -> Option<MeetError> {
     const TLS_ALERT: u8 = 21;
     match first {
-        // Only clients are told their number.
+        // Only the `INFO` sent to clients has a client ID.
         [b'I', b'N', b'F', b'O', b' ', info @ ..] if contains(info, b"\"client_id\"") => {
             Some(MeetError::ClientPort)
         }
         [b'I', b'N', b'F', b'O', b' ', ..] => Some(MeetError::NatsServer),
         [b'H', b'T', b'T', b'P', b'/', ..] => Some(MeetError::Http),
         [TLS_ALERT, ..] if !has_tls => Some(MeetError::WantsTls),
-        // The length of a frame of HTTP/2.
+        // An HTTP/2 frame starts with its length, whose first byte is zero.
         [0, ..] if has_tls => Some(MeetError::NoTls),
         _ => None,
     }
@@ -125,7 +125,7 @@ fn of_error(error: &(dyn Error + 'static), is_silent: bool) -> MeetError {
     }
 }
 
-/// What happens most often, in words.
+/// Rewrites the most common certificate errors in plain language.
 fn plain(why: &str) -> String {
     match why {
         "UnknownIssuer" | UNKNOWN_CA => "not signed by a CA in `ca_file`",

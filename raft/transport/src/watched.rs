@@ -18,22 +18,22 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::Request;
 use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
-/// A connection on which nothing moves for this long is closed. Pings keep an idle one moving.
+/// A connection without traffic for this long is closed. Pings generate traffic on an idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Progress is reported after this many bytes, so that pings and the reports themselves hardly count.
 const REPORT_BYTES: usize = 4 << 10;
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
-/// The kernel would buffer megabytes, which hides a slow link's progress for many seconds.
+/// `TCP_NOTSENT_LOWAT`. Without it the kernel would buffer megabytes, which hides a slow link's progress for many seconds.
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// Sets the options of a connection between nodes.
+/// Sets the socket options of a connection between nodes.
 pub fn tune(stream: &TcpStream) {
     // These fail only if the peer is gone, which the next read reports.
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES);
 }
 
-/// Tells a stream that its connection is moving data.
+/// A callback that notifies a stream when its connection transfers data.
 #[derive(Clone, Default)]
 pub struct Progress(Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>);
 
@@ -106,7 +106,8 @@ impl<W> Watched<W> {
         }
     }
 
-    /// Only a write that had to wait shows that the peer takes data: any other just fills a local buffer.
+    /// Handles a write's result. Only a write that was blocked shows that the peer is reading: any other just fills a local
+    /// buffer.
     fn written(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         let was_blocked = std::mem::replace(&mut self.is_write_blocked, result.is_pending());
         match result {

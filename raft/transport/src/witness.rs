@@ -1,4 +1,4 @@
-//! What the other side of a connection said first. Where it is no node, that tells what it is.
+//! Captures the first bytes received on a connection, which identify the other side if it is not a cluster node.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,10 +9,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::Wire;
 
-/// As much as tells who it is.
+/// Enough bytes to identify the protocol.
 const MOST_BYTES: usize = 512;
 
-/// The first bytes that came, if any did.
+/// The first bytes received, if any.
 #[derive(Clone, Debug, Default)]
 pub struct First(Arc<OnceLock<Box<[u8]>>>);
 
@@ -22,15 +22,15 @@ impl First {
     }
 
     fn set(&self, bytes: &[u8]) {
-        // Only the first ones are asked for.
+        // Later reads are ignored.
         let _ = self.0.set(bytes[..bytes.len().min(MOST_BYTES)].into());
     }
 }
 
-/// A connection that keeps what comes first.
+/// A connection that records its first read.
 pub struct Witness {
     wire: Box<dyn Wire>,
-    /// `None`: something has come.
+    /// `None` once the first bytes are recorded.
     first: Option<First>,
 }
 
@@ -44,7 +44,8 @@ impl Witness {
 }
 
 impl Witness {
-    /// Who says something that is not understood ends the connection, and a write may fail before it was read.
+    /// Tries one read after a failed write. A server of another protocol may close the connection before its greeting has been
+    /// read.
     fn look(&mut self, cx: &mut Context<'_>) {
         let mut bytes = [0; MOST_BYTES];
         let mut buf = ReadBuf::new(&mut bytes);

@@ -1,6 +1,6 @@
-//! Alone in its process, because it uses up all file descriptors.
+//! Runs in its own process, because it exhausts the file descriptors.
 
-#![allow(clippy::unwrap_used)] // a test that can not go on may panic
+#![allow(clippy::unwrap_used)] // tests may panic
 
 use std::fs::File;
 use std::io::Write;
@@ -12,10 +12,10 @@ use mainstem_transport::{Options, Transport};
 use tokio::net::TcpSocket;
 use tokio::sync::{mpsc, watch};
 
-/// Longer than anything here takes.
+/// Generous timeout for operations that should succeed.
 const LONG: Duration = Duration::from_secs(30);
 
-/// Sends each log line.
+/// Forwards log lines to a channel.
 struct Lines(mpsc::Sender<String>);
 
 impl Write for Lines {
@@ -29,7 +29,7 @@ impl Write for Lines {
     }
 }
 
-/// Who asks again at once takes a whole core, and says nothing.
+/// Retrying a failed `accept` immediately would spin on a core without logging anything.
 #[tokio::test]
 async fn a_connection_that_can_not_be_taken_waits() {
     let (lines, mut logged) = mpsc::channel(1024);
@@ -42,7 +42,7 @@ async fn a_connection_that_can_not_be_taken_waits() {
     let (_stop, stopped) = watch::channel(false);
     let listens = transport.clone();
     tokio::spawn(async move { listens.listen(listener, stopped).await.unwrap() });
-    // One that is there already asks later.
+    // Connect once first, so that the listener is running before the descriptors run out.
     transport.hello(&address.to_string(), LONG).await.unwrap();
     let client = TcpSocket::new_v4().unwrap();
     let mut hoard = Vec::new();

@@ -1,6 +1,6 @@
-//! Nodes say which formats they understand.
+//! Nodes announce their format version in the handshake.
 
-#![allow(clippy::unwrap_used)] // a test that can not go on may panic
+#![allow(clippy::unwrap_used)] // tests may panic
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -12,10 +12,10 @@ use mainstem_transport::{Answer, Handler, NodeId, Options, Service, Transport};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-/// Longer than anything here takes.
+/// Generous timeout for operations that should succeed.
 const LONG: Duration = Duration::from_secs(30);
 
-/// Tells when a peer is reached.
+/// Reports each connected peer to the test.
 struct Reach(mpsc::Sender<NodeId>);
 
 impl Handler for Reach {
@@ -47,7 +47,7 @@ async fn a_peer_has_the_level_that_it_greeted_with_last() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     own.set_peers(BTreeMap::from([(2, address.to_string())]));
-    // A node that says 0 says nothing, as one that knows of no levels.
+    // Version 0 is what a node sends that predates format versions.
     let mut listener = Some(listener);
     for (said, heard) in [(3, 3), (2, 2), (0, 1)] {
         let (peer, _) = node(2, said);

@@ -1,6 +1,6 @@
-//! Nodes in one process, over real sockets.
+//! Tests the transport between nodes in one process, over real sockets.
 
-#![allow(clippy::unwrap_used)] // a test that can not go on may panic
+#![allow(clippy::unwrap_used)] // tests may panic
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// Longer than anything here takes.
+/// Generous timeout for operations that should succeed.
 const LONG: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_millis(50);
 
@@ -29,7 +29,7 @@ enum Event {
     Down,
 }
 
-/// Hands all that comes in to the test.
+/// Forwards all events to the test.
 struct Collect(mpsc::Sender<Event>);
 
 impl Handler for Collect {
@@ -47,7 +47,7 @@ impl Handler for Collect {
     }
 }
 
-/// Answers at once with what it got.
+/// Responds to each request with its body.
 struct Echo;
 
 impl Handler for Echo {
@@ -146,7 +146,7 @@ async fn messages_and_requests_arrive_in_the_order_of_the_calls() {
         if n % 3 == 0 {
             a.transport.send(2, Service::Append, number(n)).unwrap();
         } else {
-            // Not polled, and not waited for.
+            // The request is sent even though the future is never polled.
             drop(a.transport.call(2, Service::Append, number(n), LONG));
         }
     }
@@ -169,7 +169,7 @@ async fn who_looks_for_another_node_at_an_address_does_no_harm() {
     let (b, _at_b) = collecting(2);
     a.dial(&[(2, b.address)]);
     up(&mut at_a, 2).await;
-    // It had another number before.
+    // Also dial the same address under a stale node ID.
     a.dial(&[(2, b.address), (3, b.address)]);
     for _ in 0..10 {
         b.transport.opened().await;
@@ -184,7 +184,7 @@ async fn who_looks_for_another_node_at_an_address_does_no_harm() {
     assert!(!a.transport.is_connected(3, Service::Append));
 }
 
-/// Health checks and scanners that stay would else take all files that the process may open.
+/// Lingering health checks and port scanners would otherwise exhaust the file descriptors.
 #[tokio::test]
 async fn who_connects_and_is_no_node_does_not_stay() {
     let few = Options {
@@ -196,10 +196,10 @@ async fn who_connects_and_is_no_node_does_not_stay() {
     let mut halting = TcpStream::connect(a.address).await.unwrap();
     halting.write_all(b"PRI * HTTP").await.unwrap();
     let mut surplus = TcpStream::connect(a.address).await.unwrap();
-    // Closed at once, while the others are waited for.
+    // The connection over the limit is closed immediately. The other two wait for their timeout.
     assert_eq!(surplus.read(&mut [0]).await.unwrap(), 0);
     for stranger in [&mut silent, &mut halting] {
-        // It may get a few words of HTTP/2 first.
+        // The server may send its HTTP/2 settings before closing.
         let ended = timeout(LONG, stranger.read_to_end(&mut Vec::new())).await;
         ended.expect("it is closed").ok();
     }
@@ -289,7 +289,7 @@ async fn a_peer_that_starts_again_is_found_again() {
     assert_eq!(answer.unwrap(), number(3));
 }
 
-/// Blocks the thread that reads the stream, and so its whole runtime, until it is let go.
+/// Blocks the thread that reads the stream, and so its whole runtime, until released.
 struct Hang(Mutex<std::sync::mpsc::Receiver<()>>);
 
 impl Handler for Hang {
@@ -301,7 +301,7 @@ impl Handler for Hang {
     }
 }
 
-/// A node on a thread of its own, that hangs with the first message.
+/// Starts a node on its own thread. It hangs on its first message.
 fn hanging() -> (
     SocketAddr,
     std::sync::mpsc::SyncSender<()>,
@@ -346,7 +346,7 @@ async fn a_peer_that_hangs_costs_its_calls_their_time_and_nobody_else_anything()
     let late = a.transport.call(2, Service::Append, number(1), SHORT).await;
     assert_eq!(late, Err(CallError::TimedOut));
 
-    // What the sockets and windows take is bounded, and so is what waits here.
+    // Socket buffers and HTTP/2 windows fill up, and then the bounded send queue does.
     let piece = Bytes::from(vec![0; 100 << 10]);
     let full = async {
         loop {
@@ -362,7 +362,7 @@ async fn a_peer_that_hangs_costs_its_calls_their_time_and_nobody_else_anything()
 
     let answer = a.transport.call(3, Service::Append, number(3), LONG).await;
     assert_eq!(answer.unwrap(), number(3));
-    // And the silence is noticed.
+    // The idle timeout closes the hung connection.
     down(&mut at_a).await;
 }
 
@@ -397,7 +397,7 @@ async fn a_node_of_another_cluster_or_with_the_same_id_is_refused() {
         TcpListener::bind("127.0.0.1:0").unwrap(),
     );
     let same = node(1, Arc::new(Echo));
-    // At 5 listens another node than the one that is meant.
+    // The address given for node 5 belongs to node 2.
     a.dial(&[(2, b.address), (4, c.address), (3, same.address), (5, b.address)]);
     c.dial(&[(2, b.address)]);
     up(&mut at_a, 2).await;
@@ -452,7 +452,7 @@ async fn whoever_asks_learns_who_listens() {
     };
     b.transport.set_hello(said.clone());
     assert_eq!(a.transport.hello(&address, LONG).await.unwrap(), said);
-    // Nobody listens on a port that was just let go.
+    // A port that was just released has no listener.
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let nobody = a.transport.hello(&free.to_string(), LONG).await;
     assert_eq!(nobody, Err(MeetError::Refused));

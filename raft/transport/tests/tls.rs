@@ -1,6 +1,6 @@
-//! Nodes that prove who they are.
+//! Mutual TLS between nodes.
 
-#![allow(clippy::unwrap_used)] // a test that can not go on may panic
+#![allow(clippy::unwrap_used)] // tests may panic
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -12,7 +12,7 @@ use mainstem_transport::{Answer, Handler, MeetError, NodeId, Options, Service, T
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tokio::sync::watch;
 
-/// Longer than anything here takes.
+/// Generous timeout for operations that should succeed.
 const LONG: Duration = Duration::from_secs(30);
 
 struct Echo;
@@ -121,7 +121,7 @@ async fn whoever_does_not_prove_it_is_kept_out() {
     let plain = node(2, None);
     let foreign = node(3, Some(Authority::new().signs("127.0.0.1")));
     let elsewhere = node(4, Some(authority.signs("10.0.0.1")));
-    // Both say what keeps them apart. A port that wants TLS may end the connection before its word arrives.
+    // Both sides diagnose the mismatch. The TLS port may close the connection before its alert arrives.
     let wants_tls = plain.meet(&inside).await;
     assert!(
         matches!(wants_tls, Err(MeetError::WantsTls | MeetError::Closed)),
@@ -132,7 +132,7 @@ async fn whoever_does_not_prove_it_is_kept_out() {
         let refused = one.meet(other).await;
         assert!(matches!(refused, Err(MeetError::Certificate(_))), "{refused:?}");
     }
-    // Signed, but for another host.
+    // The certificate is from the right CA, but for another host.
     let refused = inside.meet(&elsewhere).await;
     assert!(
         matches!(&refused, Err(MeetError::Certificate(why)) if why.contains("10.0.0.1")),

@@ -1,6 +1,6 @@
-//! What the writer does in a batch of its own, because it reads what is on disk: cutting logs, and pointing at copies.
+//! Writer operations that need their own batch because they read the database: truncation, reset and relocation.
 //!
-//! What a group has in RAM changes when the batch is durable, not before: files that no run names are deleted.
+//! A group's runs are updated in memory only after the batch is durable, because files that no run refers to get deleted.
 
 use std::sync::Arc;
 
@@ -55,8 +55,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Has the mark say no more than what is there when the log is cut. Before that: a log that ends below its mark has
-    /// lost its end.
+    /// Lowers the group's watermark to `to`. This must precede the truncation: a log that ends below its watermark counts as
+    /// corrupt.
     fn lower_watermark(&self, group: &Group, to: u64) -> Result<(), StorageError> {
         {
             let mut state = group.lock();

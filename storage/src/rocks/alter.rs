@@ -1,4 +1,4 @@
-//! Changes to what is already in the log: ends that are cut off, and runs that cleaning moved.
+//! Builds the write batches that modify the existing log: truncations, resets and the cleaner's relocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use crate::frame;
 use crate::group::Group;
 use crate::log::{GroupId, Note, StorageError};
 
-/// Removes what is cut off a log: by key where it is in the segment that is written to, else by its directory row.
-/// Returns the runs that are left, which are the group's once the batch is durable.
+/// Removes the entries from `from` on: by deleting frames in the active segment, and by rewriting the index rows of closed ones.
+/// Returns the remaining runs, to be applied once the batch is durable.
 pub fn truncate(
     shared: &Shared,
     active: u64,
@@ -44,7 +44,7 @@ pub fn truncate(
     Ok(runs)
 }
 
-/// Removes a whole log, and has it begin anew at `next`.
+/// Removes a group's whole log, and restarts it at `next`.
 pub fn reset(
     shared: &Shared,
     active: u64,
@@ -63,7 +63,7 @@ pub fn reset(
     remove_frames(shared, active, group.id, 0, batch)
 }
 
-/// Removes a group's frames from an index on from the segment that is written to.
+/// Deletes a group's frames in the active segment that start at or after `from`.
 fn remove_frames(
     shared: &Shared,
     active: u64,
@@ -85,7 +85,7 @@ fn remove_frames(
     rows.status().map_err(|error| db.error(&error))
 }
 
-/// Writes the frame that the cut goes through again, without what is behind it.
+/// Rewrites the frame that contains the truncation point, without the entries from `from` on.
 fn shorten_frame(
     shared: &Shared,
     active: u64,
@@ -117,8 +117,8 @@ fn shorten_frame(
     Ok(())
 }
 
-/// Points to where cleaning copied entries, and forgets where they were. Returns the groups' runs, which are theirs once
-/// the batch is durable.
+/// Updates the segment index to point at the cleaner's copies. Returns each group's new runs, to be applied once the batch is
+/// durable.
 pub fn relocate(
     shared: &Shared,
     moved: &[Moved],
@@ -128,15 +128,15 @@ pub fn relocate(
     let mut changed: BTreeMap<GroupId, (Arc<Group>, Runs)> = BTreeMap::new();
     let mut touched = BTreeSet::new();
     for Moved { group, pin, from, to } in moved {
-        // What was decided before it was pinned does not hold any more. Neither does it when that pin is gone: while there was
-        // one, whoever was asked what is needed may have known nothing.
+        // Discard decisions that predate a pin, even a dropped one: while it was held, the reported liveness may have been
+        // incomplete.
         if group.pins.newest() > *pin {
             continue;
         }
         let (_, runs) = changed
             .entry(group.id)
             .or_insert_with(|| (group.clone(), group.lock().runs.clone()));
-        // What a truncation has cut off since stays cut off.
+        // Do not resurrect entries that were truncated in the meantime.
         let Some(now) = runs.find(from.first).filter(|now| now.segment == from.segment) else {
             continue;
         };

@@ -1,8 +1,8 @@
-//! Freeing space: whole segments that nothing needs, and mostly dead ones whose rest is copied forward.
+//! The cleaner: frees dead segments, and mostly dead ones after copying their live data forward.
 //!
-//! A crash at any point loses nothing: the copies are flushed before the directory points at them, the state is durable
-//! before anything that an older one needs goes, and files go when no directory row names them any more. What a crash
-//! leaves behind (copies without a row, files without one) goes with the next cleaning.
+//! A crash at any point loses nothing. Copies are flushed before the segment index points at them. The state is made durable
+//! before data that an older state needs is dropped. Files are deleted only when no index row refers to them. The next pass
+//! removes any unreferenced copies or files that a crash leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,34 +19,35 @@ use crate::directory::{COLD, Run};
 use crate::group::Group;
 use crate::log::{Cleaned, Kept, StorageError};
 
-/// The part of a segment that has to be dead for it to be worth a copy when the disk is full.
+/// Fraction of dead bytes at which a segment is copied when the disk is full.
 const FULL_GARBAGE: f64 = 0.1;
 
-/// Cleanings in a row that may fail for want of room while there is some: RocksDB needs a while to notice.
+/// Consecutive passes that may fail for lack of space before the store must be reopened. RocksDB takes a while to notice freed
+/// space.
 const MAX_REFUSED: u32 = 15;
 
-/// What is remembered between cleanings.
+/// State kept between cleaning passes.
 pub struct Cleaner {
     next_cold: u64,
     memory: MemoryCleaner,
-    /// At which copies are flushed.
+    /// The current flush pacing of the cold database.
     pace: Pace,
-    /// Cleanings in a row that failed for want of room.
+    /// Consecutive passes that failed for lack of space or file descriptors.
     refused: u32,
-    /// Files whose room is to be given back in pieces.
+    /// Files to be truncated incrementally once RocksDB has deleted them.
     held: Held,
     /// The estimated live bytes of each cold segment when it was written. Until that falls, another copy would free nothing.
     copied: BTreeMap<u64, u64>,
 }
 
-/// A run in a segment, and what of it is needed.
+/// A group's run in a segment, with its estimated live bytes.
 pub struct Piece {
     pub group: Arc<Group>,
     pub run: Run,
     pub live: u64,
-    /// All of it is kept, whatever is needed.
+    /// The run is pinned, so it is kept entirely, regardless of liveness.
     pub is_pinned: bool,
-    /// The newest pin of the group.
+    /// The group's newest pin number before liveness was checked.
     pub pin: u64,
 }
 
@@ -97,7 +98,7 @@ impl Cleaner {
             }
         }
         let found = self.find(log);
-        // A full disk waits for the room.
+        // A full disk needs the space now, so skip incremental truncation.
         let is_full = shared.space.is_full().is_some();
         if is_full {
             self.held = Held::default();
@@ -112,7 +113,7 @@ impl Cleaner {
             }
             let mut copier = Copier::new(shared, self.next_cold);
             let moved = copy(&mut copier, found, &mut cleaned);
-            // Also after a failure: what it left in a segment must not be written over.
+            // Advance even after a failure, so that a partly written cold segment is never reused.
             self.next_cold = copier.next();
             let moved = moved?;
             for (moved, live) in moved.iter().zip(estimates) {
@@ -140,13 +141,12 @@ impl Cleaner {
         Ok(cleaned)
     }
 
-    /// Closed segments that are dead, and those that are dead enough to be worth a copy, up to the bound of one
-    /// cleaning.
+    /// Selects the closed segments that are dead or worth copying, within one pass's copy budget.
     fn find(&self, log: &RocksLog) -> BTreeMap<u64, Vec<Piece>> {
         let shared = log.shared();
         let options = &shared.options;
         let is_full = shared.space.is_full().is_some();
-        // On a full disk everything that is freed counts, and there is little room for copies.
+        // On a full disk every freed byte counts, but there is little space for copies.
         let garbage = if is_full { FULL_GARBAGE } else { options.garbage };
         let mut budget = match is_full {
             true => options.clean_bytes.min(options.segment_bytes),
@@ -172,14 +172,14 @@ impl Cleaner {
             budget -= live.min(budget);
             found.insert(segment, pieces);
         }
-        // A copy may find no room: what needs none does not wait for it.
+        // Copying may fail on a full disk, so free the entirely dead segments first.
         if is_full && found.values().any(|pieces| is_dead(pieces)) {
             found.retain(|_, pieces| is_dead(pieces));
         }
         found
     }
 
-    /// Deletes the files of segments that no directory row names. Files on level 0 are left for later.
+    /// Deletes the files of segments that no run refers to. Files still in level 0 are left for a later pass.
     fn delete_files(&self, log: &RocksLog) -> Result<(), StorageError> {
         let shared = log.shared();
         let active = shared.active.load(Ordering::Acquire);
@@ -202,7 +202,7 @@ impl Cleaner {
     }
 }
 
-/// How many closed segments there are, and their bytes. Asks no machine.
+/// Returns the number and total size of the closed segments, without consulting [`Liveness`](crate::Liveness).
 pub fn segments(log: &RocksLog) -> (u64, u64) {
     let active = log.shared().active.load(Ordering::Acquire);
     let (mut segments, mut bytes) = (BTreeSet::new(), 0);
@@ -217,7 +217,7 @@ pub fn segments(log: &RocksLog) -> (u64, u64) {
     (segments.len() as u64, bytes)
 }
 
-/// All closed segments, and what is in each.
+/// Returns the runs of each closed segment, with their live sizes.
 fn census(log: &RocksLog) -> BTreeMap<u64, Vec<Piece>> {
     let active = log.shared().active.load(Ordering::Acquire);
     let mut segments: BTreeMap<u64, Vec<Piece>> = BTreeMap::new();
@@ -226,7 +226,7 @@ fn census(log: &RocksLog) -> BTreeMap<u64, Vec<Piece>> {
             let state = group.lock();
             (state.first, state.runs.iter().copied().collect::<Vec<_>>())
         };
-        // Before anything is asked: a pin that comes later is seen when the runs are moved.
+        // Read the pins before checking liveness. A later pin is detected when the runs are relocated.
         let (pin, pinned) = (group.pins.newest(), group.pins.end());
         for run in runs
             .into_iter()
@@ -250,9 +250,9 @@ fn census(log: &RocksLog) -> BTreeMap<u64, Vec<Piece>> {
     segments
 }
 
-/// Bytes of a run that are needed, about.
+/// Estimates the live bytes of a run. `first` is the group's first unpurged index.
 fn live(group: &Group, run: &Run, first: u64) -> u64 {
-    // Of a group that nobody opened, nobody knows.
+    // An unopened group has no liveness information, so keep everything.
     if group.opened().is_none() || first <= run.first {
         return run.bytes;
     }
@@ -264,11 +264,11 @@ fn live(group: &Group, run: &Run, first: u64) -> u64 {
     let purged = group
         .liveness()
         .map_or(0, |liveness| liveness.live_bytes(run.first..purged_end));
-    // All that can be: it is not known.
+    // Saturate, because `u64::MAX` stands for unknown liveness.
     purged.saturating_add(unpurged.max(is_any)).min(run.bytes)
 }
 
-/// Copies what is needed of segments, and makes it durable.
+/// Copies the live data of the selected segments and flushes it.
 fn copy(
     copier: &mut Copier<'_>,
     found: BTreeMap<u64, Vec<Piece>>,
@@ -306,18 +306,18 @@ fn drop_all(pieces: &[Piece]) -> Vec<Moved> {
     pieces.iter().map(dropped).collect()
 }
 
-/// Nothing of a segment is needed.
+/// Whether a segment has no live data.
 fn is_dead(pieces: &[Piece]) -> bool {
     pieces.iter().all(|piece| piece.live == 0)
 }
 
-/// Has the writer point the directory at the copies, and waits until that is durable.
+/// Has the writer point the segment index at the copies, and waits until that is durable.
 fn relocate(log: &RocksLog, moved: Vec<Moved>) -> Result<(), StorageError> {
     let (done, finished) = mpsc::sync_channel(1);
     log.send(Op::Move {
         moved,
         done: Box::new(move |result| {
-            // Whoever waits is there until it is told.
+            // The receiver is waiting below, so this cannot fail.
             let _ = done.send(result);
         }),
     });
@@ -336,7 +336,7 @@ mod tests {
     use crate::group::Found;
     use crate::log::{GroupId, Liveness};
 
-    /// Can not tell.
+    /// Reports the live size as unknown.
     struct Unknown;
 
     impl Liveness for Unknown {
@@ -354,7 +354,7 @@ mod tests {
         let group = Group::new(GroupId(1), Found::default());
         group.open(Kept::Synced);
         group.set_liveness(Arc::new(Unknown));
-        // Mostly absent, as in a cold segment: its one entry that is not purged counts as less than a byte.
+        // A sparse run, as in a cold segment: the share of its one unpurged entry rounds down to zero bytes.
         let run = Run {
             first: 0,
             last: 9_999,

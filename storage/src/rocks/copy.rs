@@ -1,4 +1,4 @@
-//! Copying what is left of segments into cold ones.
+//! Copies the live data of cleaned segments into cold segments.
 
 use std::sync::Arc;
 
@@ -24,11 +24,11 @@ pub struct Copier<'a> {
     value: Vec<u8>,
 }
 
-/// Where a run's entries go: a frame in the making, and the run that its frames make.
+/// The destination of one run's entries: the frame being built, and the run formed by the frames written so far.
 struct Target {
     draft: Draft,
     run: Option<Run>,
-    /// The first entry that has not been looked at.
+    /// The next source index to examine.
     next: u64,
 }
 
@@ -43,9 +43,9 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies what is needed of a segment's runs; says where each is now.
+    /// Copies the live entries of a segment's runs, and returns each run's new location.
     pub fn copy(&mut self, segment: u64, pieces: &[Piece]) -> Result<Vec<Moved>, StorageError> {
-        // A segment that exceeds its memtable would be two files that overlap.
+        // A cold segment larger than its memtable would be flushed as two overlapping files.
         let more: u64 = pieces.iter().map(|piece| piece.live).sum();
         if self.segment_bytes > 0 && self.segment_bytes + more > self.shared.options.segment_bytes {
             self.next_segment()?;
@@ -97,7 +97,8 @@ impl<'a> Copier<'a> {
         Ok(moved)
     }
 
-    /// Reads entry by entry, around a damaged block that a repair has given up. Damage to the run itself is still an error.
+    /// Copies the rest of a run entry by entry, to avoid a corrupt block that a repair has abandoned. Corruption within the run
+    /// is still an error.
     fn copy_rest(
         &mut self,
         piece: &Piece,
@@ -120,7 +121,7 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Makes everything durable.
+    /// Flushes the last cold segment.
     pub fn finish(&mut self) -> Result<(), StorageError> {
         if self.segment_bytes > 0 {
             self.next_segment()?;
@@ -128,7 +129,7 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// The number of the first segment that nothing was written to.
+    /// The number of the first unused cold segment.
     pub fn next(&self) -> u64 {
         self.segment + u64::from(self.segment_bytes > 0)
     }
@@ -179,9 +180,9 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// Decides what is kept of an entry.
+/// Removes the dead parts of a run's entries.
 struct Stripper {
-    /// Entries from here on are part of the log and kept as they are.
+    /// Entries from this index on are kept unchanged.
     first: u64,
     liveness: Option<Arc<dyn Liveness>>,
 }

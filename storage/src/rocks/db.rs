@@ -1,7 +1,7 @@
-//! The log's databases: how RocksDB is set up for them.
+//! RocksDB configuration and access for the log's two databases, hot and cold.
 //!
-//! What cleaning copies is in one of its own, because it is written without a WAL, and a database that recycles its WAL
-//! files can not do without (a gap in it could not be told from its end).
+//! The cleaner's copies have their own database because they are written without a WAL. A database that recycles WAL files
+//! cannot allow that: a gap in the WAL would look like its end.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -25,29 +25,29 @@ use crate::frame::{key, parse_key};
 use crate::log::{GroupId, StorageError};
 use crate::options::Options;
 
-/// What is appended, by segment.
+/// Column family of appended frames.
 pub const HOT: &str = "log";
-/// Notes and directory.
+/// Column family of the notes and the segment index.
 pub const META: &str = "meta";
 const FAMILIES: [&str; 3] = [DEFAULT_COLUMN_FAMILY_NAME, HOT, META];
 
-/// WAL files that are kept for writing again: a block that is overwritten is synced faster than one that is new.
+/// WAL files kept for reuse. Overwriting a block syncs faster than allocating a new one.
 const RECYCLED_WALS: usize = 4;
-/// Blocks of the log that RocksDB keeps: half of it is the indexes' alone. Frames have a cache of their own.
+/// Size of the log's RocksDB block cache, half of which is reserved for index blocks. Frames have their own cache.
 const INDEX_CACHE: usize = 8 << 20;
 
-/// What is written to a family with few rows before it is flushed.
+/// Memtable size of the column families with few rows.
 const SMALL_BUFFER: usize = 4 << 20;
 
-/// How a database is opened.
+/// The mode in which a database is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// A new one is made where there is none.
+    /// Read-write, creating the database if it is missing.
     Create,
     Write,
-    /// Nothing on disk is touched.
+    /// Read-only. Nothing on disk is changed.
     Read,
-    /// The same, with files that can not be opened: what is in them is an error when it is asked for.
+    /// Read-only, tolerating table files that cannot be opened. Reading from them fails.
     Salvage,
 }
 
@@ -57,7 +57,7 @@ impl Access {
     }
 }
 
-/// The log's databases, open.
+/// The log's open hot and cold databases.
 pub struct LogDb {
     db: DB,
     cold: DB,
@@ -79,7 +79,7 @@ impl LogDb {
         manifest::check(&cold_path)?;
         let cache = Cache::new_lru_cache(INDEX_CACHE);
         let base = db_options(access, options);
-        // Nothing is in the default one. Without a word of it, RocksDB would want room for its buffer.
+        // The default family is empty, but needs a small memtable too, or RocksDB would reserve space for a large one.
         let families = FAMILIES.map(|name| {
             let mut family = family_options(&base, name, options, &cache);
             if name != HOT {
@@ -97,7 +97,7 @@ impl LogDb {
         let mut cold_base = base_options(access, options);
         cold_base.set_write_buffer_size(memtable_bytes(options));
         let cold_options = family_options(&cold_base, DEFAULT_COLUMN_FAMILY_NAME, options, &cache);
-        // Only families that are named have a handle.
+        // Name the default family explicitly, to get a handle for it.
         let only = [(DEFAULT_COLUMN_FAMILY_NAME, cold_options.clone())];
         let opened = match access {
             Access::Read | Access::Salvage => {
@@ -133,7 +133,7 @@ impl LogDb {
         &self.db
     }
 
-    /// Where a segment's frames are.
+    /// Returns the column family of the hot or the cold frames.
     pub fn frames(&self, is_cold: bool) -> Result<Frames<'_>, StorageError> {
         let (db, name, folder) = match is_cold {
             true => (&self.cold, DEFAULT_COLUMN_FAMILY_NAME, &self.cold_folder),
@@ -151,12 +151,12 @@ impl LogDb {
         find(&self.db, name, &self.folder)
     }
 
-    /// Durable when it returns. The caller tells a full disk from a broken one.
+    /// Writes and syncs a batch. Returns the raw error, so that the caller can distinguish a full disk from a failed one.
     pub fn write_synced(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
         self.db.write_opt(batch, &self.synced)
     }
 
-    /// Copies, which are durable after [`flush_cold`](LogDb::flush_cold).
+    /// Writes the cleaner's copies, which become durable with [`flush_cold`](LogDb::flush_cold).
     pub fn write_cold(&self, batch: WriteBatch) -> Result<(), StorageError> {
         let written = self.cold.write_opt(batch, &self.unlogged);
         written.map_err(|error| storage_error(&self.cold_folder, &error))
@@ -169,7 +169,7 @@ impl LogDb {
             .map_err(|error| storage_error(&self.cold_folder, &error))
     }
 
-    /// Begins new files for what is appended from here on.
+    /// Starts flushing the memtables without waiting, so that later appends go into new files.
     pub fn rotate(&self) -> Result<(), StorageError> {
         self.apply_compression(false);
         let mut wait = FlushOptions::default();
@@ -215,14 +215,14 @@ impl LogDb {
         }
     }
 
-    /// For the flushes of hot or of cold segments that begin from now on.
+    /// Sets the pacing of future flushes of the hot or the cold database.
     pub fn set_pace(&self, is_cold: bool, pace: Pace) {
         if let Err(error) = pace.set(if is_cold { &self.cold } else { &self.db }) {
             tracing::debug!("cannot change the flush rate: {error}");
         }
     }
 
-    /// A segment that was closed is not in its file yet.
+    /// Whether a closed segment has yet to be flushed.
     pub fn is_flushing(&self) -> bool {
         let waiting = |hot| self.db.property_int_value_cf(hot, NUM_IMMUTABLE_MEM_TABLE).ok()?;
         self.db.cf_handle(HOT).and_then(waiting) != Some(0)
@@ -232,13 +232,13 @@ impl LogDb {
         storage_error(&self.folder, error)
     }
 
-    /// A counter, of both databases.
+    /// Sums a RocksDB statistics counter over both databases.
     pub fn ticker(&self, ticker: Ticker) -> u64 {
         self.options.get_ticker_count(ticker) + self.cold_options.get_ticker_count(ticker)
     }
 }
 
-/// Frames of hot or of cold segments.
+/// The column family that holds the hot or the cold frames.
 pub struct Frames<'a> {
     db: &'a DB,
     name: &'static str,
@@ -247,19 +247,19 @@ pub struct Frames<'a> {
 }
 
 impl<'a> Frames<'a> {
-    /// For reading many, which leaves RocksDB's cache to the index.
+    /// Returns an iterator for scans. It bypasses the block cache, so that index blocks stay cached.
     pub fn rows(&self) -> DBRawIterator<'a> {
         let mut reads = ReadOptions::default();
         reads.fill_cache(false);
         self.db.raw_iterator_cf_opt(self.family, reads)
     }
 
-    /// For looking at one place. Without filling the cache, RocksDB would read a file's index anew for each.
+    /// Returns an iterator for point lookups. It fills the block cache, or each lookup would reread the file's index.
     pub fn lookup(&self) -> DBRawIterator<'a> {
         self.db.raw_iterator_cf_opt(self.family, ReadOptions::default())
     }
 
-    /// Deletes the files in which nothing but these segments is, as far as they have left level 0.
+    /// Deletes the files that contain only these segments, except those still in level 0.
     pub fn delete_files(&self, segments: Range<u64>) -> Result<(), StorageError> {
         let first = key(segments.start, GroupId(0), 0);
         let last = key(segments.end - 1, GroupId(u32::MAX), u64::MAX);
@@ -267,7 +267,7 @@ impl<'a> Frames<'a> {
         deleted.map_err(|error| self.error(&error))
     }
 
-    /// The files that begin with one of these segments.
+    /// Returns the paths of the files whose first key is in one of these segments.
     pub fn paths(&self, segments: &BTreeSet<u64>) -> Result<Vec<PathBuf>, StorageError> {
         let path = |file: LiveFile| {
             let (segment, ..) = parse_key(&file.start_key?)?;
@@ -277,7 +277,7 @@ impl<'a> Frames<'a> {
         Ok(self.live_files()?.into_iter().filter_map(path).collect())
     }
 
-    /// What its files span, by what the database says of them.
+    /// Returns the key ranges of the table files, from RocksDB's metadata.
     pub fn files(&self) -> Result<Files, StorageError> {
         let files = self.live_files()?.into_iter();
         let spans = files.filter_map(|file| Some((file.start_key?, file.end_key?)));
@@ -303,7 +303,7 @@ impl<'a> Frames<'a> {
     }
 }
 
-/// First and last keys of files, ordered by the first; the last ones are those of all files up to there.
+/// Key ranges of table files, sorted by first key. Each end key is the running maximum of the ends so far.
 pub struct Files(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Files {
@@ -317,12 +317,12 @@ impl Files {
         Files(spans)
     }
 
-    /// The last key of all.
+    /// The highest key in any file.
     pub fn last(&self) -> Option<&[u8]> {
         self.0.last().map(|(_, end)| end.as_slice())
     }
 
-    /// Whether some file spans keys of the run's frames. `false`: it may still be in RAM.
+    /// Whether any file overlaps the run's keys. If not, the run may still be in a memtable.
     pub fn may_hold(&self, group: GroupId, run: &Run) -> bool {
         let (first, last) = (key(run.segment, group, 0), key(run.segment, group, run.last));
         let before = self
@@ -359,7 +359,7 @@ pub fn repair_hot(path: &Path, options: &Options, is_manifest_intact: bool) -> R
     reopen(Access::Create)
 }
 
-/// What both databases have in common.
+/// Options common to all databases.
 pub fn base_options(access: Access, options: &Options) -> rocksdb::Options {
     let mut base = rocksdb::Options::default();
     base.create_if_missing(access == Access::Create);
@@ -384,9 +384,9 @@ pub fn base_options(access: Access, options: &Options) -> rocksdb::Options {
 fn db_options(access: Access, options: &Options) -> rocksdb::Options {
     let mut base = base_options(access, options);
     base.set_recycle_log_file_num(RECYCLED_WALS);
-    // The mode that recycling works with. What it cuts off silently, the watermark finds.
+    // WAL recycling needs this mode. It silently drops a corrupt tail, which the watermark detects.
     base.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    // A memtable is switched when a segment is closed, so it must have room for more than one.
+    // Closing a segment switches the memtable, so the memtable must be larger than a segment.
     base.set_write_buffer_size(memtable_bytes(options));
     base
 }
@@ -403,16 +403,16 @@ fn family_options(base: &rocksdb::Options, name: &str, options: &Options, cache:
     table.set_cache_index_and_filter_blocks(true);
     table.set_format_version(5);
     family.set_block_based_table_factory(&table);
-    // One compression for all levels, so that a file that goes down a level is moved and not written again.
+    // Use the same compression on all levels, so that compaction can move a file without rewriting it.
     family.set_compression_type(DBCompressionType::None);
     family.set_bottommost_compression_type(DBCompressionType::None);
     if name == META {
         return family;
     }
-    // One is written to while two are flushed; then appends wait for the disk.
+    // One active memtable and two being flushed. Beyond that, appends wait for the disk.
     family.set_max_write_buffer_number(3);
     family.set_target_file_size_base(2 * memtable_bytes(options) as u64);
-    // Files are freed once they have left level 0.
+    // Compact eagerly, because files can be deleted only once they have left level 0.
     family.set_level_zero_file_num_compaction_trigger(1);
     family
 }

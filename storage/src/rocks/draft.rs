@@ -1,4 +1,4 @@
-//! Entries of one group on their way into a frame.
+//! Packs entries of one group into a frame.
 
 use bytes::Bytes;
 
@@ -6,10 +6,10 @@ use crate::directory::Run;
 use crate::frame::{self, ENTRY_OVERHEAD, FRAME_OVERHEAD};
 use crate::log::GroupId;
 
-/// Absent entries in a row that are still written down, instead of beginning a new frame.
+/// Maximum consecutive absent entries within a frame. A longer gap starts a new frame.
 const MAX_GAP: u64 = 16;
 
-/// A frame in the making.
+/// A frame under construction.
 pub struct Draft {
     group: GroupId,
     first: u64,
@@ -31,7 +31,7 @@ impl Draft {
         self.group
     }
 
-    /// How many are absent in front of an index; `None`: the index is not behind what is there.
+    /// The number of absent entries between the frame's end and `index`, or `None` if `index` is before the end.
     fn gap(&self, index: u64) -> Option<u64> {
         if self.entries.is_empty() {
             return Some(0);
@@ -39,7 +39,7 @@ impl Draft {
         index.checked_sub(self.first + self.entries.len() as u64)
     }
 
-    /// Whether an entry can go into it, so that the frame is not longer than `frame_bytes`, if it has others.
+    /// Whether the entry fits without exceeding `frame_bytes` or `MAX_GAP`. An empty frame accepts any entry.
     pub fn has_room(&self, index: u64, bytes: usize, frame_bytes: usize) -> bool {
         let fits = |gap: u64| {
             gap <= MAX_GAP && self.bytes + bytes + ENTRY_OVERHEAD * (gap as usize + 1) <= frame_bytes
@@ -47,7 +47,7 @@ impl Draft {
         self.entries.is_empty() || self.gap(index).is_some_and(fits)
     }
 
-    /// Adds an entry that there is room for.
+    /// Adds an entry, which must [fit](Self::fits).
     pub fn push(&mut self, index: u64, data: Bytes) {
         if self.entries.is_empty() {
             self.first = index;
@@ -58,7 +58,8 @@ impl Draft {
         self.entries.push(Some(data));
     }
 
-    /// Writes the frame into `value`, and begins another; returns the run it is in a segment. `None`: it is empty.
+    /// Encodes the frame into `value`, resets the builder, and returns the frame as a run in `segment`. Returns `None` if it is
+    /// empty.
     pub fn take(&mut self, segment: u64, value: &mut Vec<u8>) -> Option<Run> {
         if self.entries.is_empty() {
             return None;

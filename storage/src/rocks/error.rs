@@ -1,4 +1,4 @@
-//! What RocksDB says went wrong.
+//! Classifies RocksDB errors by their messages.
 
 use std::path::{Path, PathBuf};
 
@@ -6,24 +6,24 @@ use rocksdb::Error;
 
 use crate::log::StorageError;
 
-/// Why a write failed.
+/// The cause of a failed write.
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// There was no room. RocksDB goes on by itself when there is some.
+    /// The disk is full. RocksDB resumes by itself once there is space.
     NoSpace(String),
-    /// A quota is used up. It passes as well, but RocksDB holds it for final until it is opened again.
+    /// A disk quota is exhausted. This is transient too, but RocksDB treats it as permanent until it is reopened.
     NoQuota(String),
-    /// No file was left to open. The same holds.
+    /// There are no file descriptors left. RocksDB also treats this as permanent until it is reopened.
     NoFiles(String),
-    /// What it had to read first can not be read.
+    /// Data that the write had to read is corrupt.
     Damage(StorageError),
-    /// What is on disk is unknown from here on.
+    /// The write failed in a way that leaves the on-disk state unknown.
     Broken(String),
 }
 
 const NO_QUOTA: &str = "Disk quota exceeded";
 
-/// How the system names a sector, a block or a node of the file system that can not be read.
+/// OS error messages that indicate unreadable media or file system corruption.
 const UNREADABLE: [&str; 5] = [
     "Input/output error",
     "No data available",
@@ -32,7 +32,7 @@ const UNREADABLE: [&str; 5] = [
     "Remote I/O error",
 ];
 
-/// What RocksDB was at when it only read. All else may have been a write, of which nobody knows how much is on disk.
+/// Phrases in RocksDB's messages that identify a read. Any other operation may have been a partial write.
 const READING: [&str; 7] = [
     "While pread",
     "While reading",
@@ -44,7 +44,7 @@ const READING: [&str; 7] = [
 ];
 
 impl Failure {
-    /// Of a write. `folder` is where RocksDB's files are.
+    /// Classifies a write error of the database in `dir`.
     pub fn of(folder: &Path, error: &Error) -> Failure {
         Failure::parse(folder, error.as_ref())
     }
@@ -61,7 +61,7 @@ impl Failure {
 }
 
 impl From<StorageError> for Failure {
-    /// Of what is read for a write, and of files that are not RocksDB's.
+    /// Classifies errors from reads that a write depends on, and from files outside RocksDB.
     fn from(error: StorageError) -> Failure {
         match error {
             StorageError::Full { .. } => Failure::NoSpace(error.to_string()),
@@ -72,7 +72,7 @@ impl From<StorageError> for Failure {
     }
 }
 
-/// Turns RocksDB's error into ours. `folder` is where its files are.
+/// Converts an error of the database in `dir`.
 pub fn storage_error(folder: &Path, error: &Error) -> StorageError {
     parse(folder, error.as_ref())
 }
@@ -101,25 +101,25 @@ fn parse(folder: &Path, what: &str) -> StorageError {
     }
 }
 
-/// Whether the disk had no room, which passes.
+/// Whether the message reports a full disk or an exhausted quota.
 fn is_no_space(what: &str) -> bool {
     ["No space left", "NoSpace", NO_QUOTA]
         .iter()
         .any(|text| what.contains(text))
 }
 
-/// Whether the process, or the machine, had too many files open, which passes.
+/// Whether the message reports that the process or system is out of file descriptors.
 fn is_no_file(what: &str) -> bool {
     what.contains("Too many open files")
 }
 
-/// Whether something that was written can not be read any more.
+/// Whether the message reports a media error during a read.
 fn is_unreadable(what: &str) -> bool {
     let has = |texts: &[&str]| texts.iter().any(|text| what.contains(text));
     has(&READING) && has(&UNREADABLE)
 }
 
-/// Whether a file is no longer known by the handle that it was opened with.
+/// Whether the message reports a stale file handle, as on NFS.
 pub fn is_stale(what: &str) -> bool {
     what.contains("Stale file handle")
 }
@@ -146,7 +146,7 @@ fn damaged(folder: &Path, what: String) -> StorageError {
     }
 }
 
-/// The file that a word of a message names.
+/// Returns the path of the RocksDB file named by this word of an error message, if any.
 fn file(folder: &Path, word: &str) -> Option<PathBuf> {
     let word = word.trim_end_matches([':', '.', ')']).trim_start_matches('(');
     let name = Path::new(word).file_name()?.to_str()?;
@@ -158,7 +158,7 @@ fn file(folder: &Path, word: &str) -> Option<PathBuf> {
     is_file.then(|| folder.join(name))
 }
 
-/// Ends the process. What is on disk is unknown from here on, so nothing may be acknowledged any more.
+/// Aborts the process, because the on-disk state is unknown and nothing more may be acknowledged.
 pub fn abort(what: &str) -> ! {
     tracing::error!("disk failure, on-disk state is unknown: {what}");
     eprintln!("mainstem: disk failure, on-disk state is unknown: {what}");

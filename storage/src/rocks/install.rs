@@ -1,4 +1,4 @@
-//! What installing and streaming a snapshot asks of the log.
+//! Log operations for installing and sending snapshots: notes, reset, restore and pins.
 
 use std::sync::mpsc;
 
@@ -10,7 +10,7 @@ use crate::log::{Done, Entry, GroupId, Kept, LogStore, Note, StorageError};
 use crate::pins::Pin;
 
 impl RocksLog {
-    /// Without `done` it is written with what comes next.
+    /// Sets or removes a note. Without `done`, the change is written with the next batch.
     pub(super) fn change_note(&self, group: GroupId, note: Note, value: Option<Bytes>, done: Option<Done>) {
         let is_awaited = done.is_some();
         let done = done.unwrap_or_else(|| Box::new(|_| ()));
@@ -50,7 +50,7 @@ impl RocksLog {
     pub(super) fn restore_entries(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
         self.change(group, done, |group, done| {
             let mut state = group.lock();
-            // Also without entries it is complete in its turn.
+            // An empty list is queued too, so that it completes in order.
             let last = entries.last().map(|entry| entry.index);
             let is_first_free = entries.first().is_none_or(|entry| entry.index >= state.restored);
             let is_in_order = entries.is_sorted_by(|a, b| a.index < b.index);
@@ -77,7 +77,7 @@ impl RocksLog {
         });
     }
 
-    /// Where there is a writer, it takes the pin: no run is moved in that moment.
+    /// Takes a pin. For an on-disk group this happens on the writer thread, so that it cannot race with a relocation.
     pub(super) fn pin_group(&self, id: GroupId) -> Result<Pin, StorageError> {
         let group = self.group(id)?;
         if group.kept() == Kept::Memory || self.shared().read_only().is_some() {
@@ -92,7 +92,7 @@ impl RocksLog {
                     let next = group.lock().next;
                     group.pins.take(next)
                 });
-                // Whoever waits is there until it is told.
+                // The receiver is waiting below, so this cannot fail.
                 let _ = pinned.send(pin);
             }),
         );

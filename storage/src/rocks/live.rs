@@ -1,4 +1,4 @@
-//! Reading what is there of a range, in pieces: for streaming it to another node.
+//! Reads the remaining entries of a range in pages, for sending snapshots.
 
 use std::ops::Range;
 
@@ -9,10 +9,10 @@ use crate::frame::{Frame, key, parse_key};
 use crate::group::{Group, Place};
 use crate::log::{Entry, LiveEntries, StorageError};
 
-/// A piece in the making.
+/// A page of results under construction.
 struct Piece {
     found: LiveEntries,
-    /// The range's end.
+    /// Exclusive end of the requested range.
     end: u64,
     bytes: usize,
     max_bytes: usize,
@@ -23,7 +23,7 @@ impl Piece {
         self.found.next >= self.end || (self.bytes >= self.max_bytes && !self.found.entries.is_empty())
     }
 
-    /// Goes on to an index, nothing being there before it.
+    /// Advances to `index`, skipping absent entries.
     fn skip_to(&mut self, index: u64) {
         self.found.next = index.clamp(self.found.next, self.end.max(self.found.next));
     }
@@ -68,7 +68,8 @@ impl Reader<'_> {
         Ok(piece.found)
     }
 
-    /// A scan also touches neighbouring blocks, which a repair may have given up. This fails only if the entry itself is damaged.
+    /// Reads a single entry after a failed scan. A scan also touches neighboring blocks, which a repair may have abandoned. This
+    /// fails only if the entry itself is corrupt.
     fn read_one(&self, group: &Group, piece: &mut Piece) -> Result<(), StorageError> {
         let index = piece.found.next;
         if index < piece.end {
@@ -83,13 +84,14 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Adds what is in a run from the piece's next index on.
+    /// Adds a run's entries to the page, starting at the page's next index.
     fn read_run(&self, group: &Group, run: Run, piece: &mut Piece) -> Result<(), StorageError> {
         let from = piece.found.next;
         let source = self.db.frames(run.is_cold())?;
         let mut rows = source.rows();
         rows.seek_for_prev(key(run.segment, group.id, from));
-        // What the iterator sees stays there. If cleaning moved the run before, it is looked for again.
+        // The iterator sees a fixed snapshot. If the cleaner moved the run before it was created, the caller locates the entry
+        // again.
         if !self.is_still_in(group, run, from) {
             return Ok(());
         }
@@ -130,7 +132,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Nothing of a log is absent, but of what is below it.
+    /// Fails if the gap includes an unpurged index. Only purged entries may be absent.
     fn check_gap(&self, group: &Group, gap: Range<u64>) -> Result<(), StorageError> {
         let first = group.lock().first;
         match gap.end > gap.start.max(first) {

@@ -1,4 +1,4 @@
-//! The log of all groups on RocksDB.
+//! The [`LogStore`] implementation on RocksDB.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,9 +27,9 @@ use crate::pins::Pin;
 use crate::space::Space;
 use crate::watermark::{Marks, Watermark};
 
-/// Operations that wait for the writer at most. Whoever comes then waits, too.
+/// Capacity of the writer's queue. Callers block when it is full.
 const MAX_WAITING: usize = 16 << 10;
-/// What a log is opened with.
+/// Arguments of [`RocksLog::start`].
 pub struct Parts {
     pub folder: Folder,
     pub db: LogDb,
@@ -42,11 +42,11 @@ pub struct Parts {
     pub lock: Arc<Lock>,
 }
 
-/// What a change of a group leaves to do.
+/// The work that remains after a group's in-memory state has been changed.
 pub(super) struct Next {
-    /// For the writer.
+    /// An operation to queue for the writer.
     op: Option<Op>,
-    /// Who is told at once.
+    /// A completion to call immediately, with its result.
     tell: Option<(Done, Result<(), StorageError>)>,
 }
 
@@ -66,10 +66,10 @@ impl Next {
     }
 }
 
-/// The log. Its threads end when it is dropped.
+/// The node's log. Dropping it stops its threads.
 pub struct RocksLog {
     shared: Arc<Shared>,
-    /// `None`: the writer is gone, or never was.
+    /// `None` if the writer has stopped or was never started.
     ops: Option<Sender<Op>>,
     writer: Option<JoinHandle<()>>,
     keeper: Option<(Arc<AtomicBool>, JoinHandle<()>)>,
@@ -140,14 +140,14 @@ impl RocksLog {
         self.shared.groups.load().get(&id).cloned().ok_or_else(unknown)
     }
 
-    /// Hands an operation to the writer, which tells whoever waits for it; so does this where there is no writer.
+    /// Queues an operation for the writer, or fails it if there is no writer.
     pub(super) fn send(&self, op: Op) {
         if let Err(op) = self.queue(op) {
             self.refuse(op);
         }
     }
 
-    /// Gives the operation back where there is no writer.
+    /// Queues an operation, or returns it if there is no writer.
     fn queue(&self, op: Op) -> Result<(), Op> {
         match &self.ops {
             Some(ops) => ops.send(op).map_err(|error| error.into_inner()),
@@ -167,7 +167,7 @@ impl RocksLog {
         read_only.unwrap_or_else(|| StorageError::Io("the log is closed".into()))
     }
 
-    /// Changes a group and hands the change over, in one order.
+    /// Changes a group's in-memory state and queues the matching operation under one lock, so that both are ordered alike.
     pub(super) fn change(&self, id: GroupId, done: Done, change: impl FnOnce(&Arc<Group>, Done) -> Next) {
         let group = match (self.shared.read_only(), self.group(id)) {
             (None, Ok(group)) => group,
@@ -177,7 +177,7 @@ impl RocksLog {
         let Next { op, tell } = change(&group, done);
         let unsent = op.and_then(|op| self.queue(op).err());
         drop(order);
-        // With the lock free: whoever is told may append at once.
+        // Run completions after unlocking, because they may append again.
         if let Some((done, result)) = tell {
             done(match unsent {
                 Some(_) => Err(self.closed()),
@@ -197,7 +197,7 @@ impl RocksLog {
             stop.store(true, Ordering::Release);
             keeper.thread().unpark();
             if keeper.thread().id() != me {
-                // It has nothing to say.
+                // The thread returns no result.
                 let _ = keeper.join();
             }
         }
@@ -440,7 +440,7 @@ impl LogStore for RocksLog {
 }
 
 impl RocksLog {
-    /// Reads, and notes what is found to be damaged.
+    /// Runs a read, retrying while file descriptors are exhausted, and records any corruption that it finds.
     fn checked<T>(&self, read: impl FnMut() -> Result<T, StorageError>) -> Result<T, StorageError> {
         patiently(&self.shared.space, read).inspect_err(|error| self.shared.found(error))
     }

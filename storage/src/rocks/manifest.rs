@@ -1,10 +1,10 @@
-//! A look at a database's manifest before RocksDB opens it.
+//! Checks a database's manifest before RocksDB opens it.
 //!
-//! RocksDB 11 never ends reading a manifest in which the kind of a record was damaged into one of recycled files: it comes back
-//! to the same record for ever (`ReadPhysicalRecord` in db/log_reader.cc). No manifest has such records.
+//! RocksDB 11 loops forever on a manifest record whose type was corrupted into a recyclable one (`ReadPhysicalRecord` in
+//! db/log_reader.cc). A valid manifest has no such records.
 //!
-//! It also takes a truncated manifest, or a damaged record length, for a torn last write, and deletes the tables that the rest
-//! named. So the watermark records how long each manifest was ([`Mark`]).
+//! RocksDB also mistakes a truncated manifest, or a corrupt record length, for a torn last write, and deletes the tables that
+//! the remainder listed. The watermark therefore records each manifest's length ([`ManifestMark`]).
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -14,9 +14,9 @@ use crate::log::StorageError;
 
 /// Records do not cross blocks.
 const BLOCK: usize = 32 << 10;
-/// Checksum, length and kind.
+/// Size of a record header: checksum, length and type.
 const HEADER: usize = 4 + 2 + 1;
-/// Where the checksum ends, and what it covers begins.
+/// Offset of the type byte, where the checksummed part of a record begins.
 const KIND: usize = 6;
 
 /// A manifest's file number, and the length of its complete records.
@@ -27,7 +27,7 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// The database's mark now, made durable. `None` if it is unchanged, or cannot be read at the moment.
+    /// Syncs the manifest and returns its current mark. Returns `None` if it has not grown or cannot be read right now.
     pub fn advanced(self, folder: &Path) -> Option<Mark> {
         let (path, number) = current(folder)?;
         let mut file = File::open(path).ok()?;
@@ -46,12 +46,12 @@ impl Mark {
         .filter(|now| now.number != self.number || now.bytes > self.bytes)
     }
 
-    /// Checks that the records up to the mark are still there.
+    /// Checks that the records up to this mark are still intact.
     pub fn check(self, folder: &Path) -> Result<(), StorageError> {
         let Some((file, _)) = current(folder).filter(|(_, number)| *number == self.number) else {
             return Ok(());
         };
-        // RocksDB reports a manifest that cannot be read.
+        // Leave an unreadable manifest for RocksDB to report.
         let Ok(manifest) = std::fs::read(&file) else {
             return Ok(());
         };
@@ -73,14 +73,14 @@ impl Mark {
     }
 }
 
-/// The manifest in use, and its file number.
+/// Returns the path and file number of the current manifest.
 fn current(folder: &Path) -> Option<(PathBuf, u64)> {
     let current = std::fs::read_to_string(folder.join("CURRENT")).ok()?;
     let name = current.trim_end();
     Some((folder.join(name), name.strip_prefix("MANIFEST-")?.parse().ok()?))
 }
 
-/// Finds records that RocksDB would not get past. All other damage is left to RocksDB, and so is what can not be read.
+/// Fails on a record that would make RocksDB loop forever. All other corruption and read errors are left to RocksDB.
 pub fn check(folder: &Path) -> Result<(), StorageError> {
     let Some((path, _)) = current(folder) else {
         return Ok(());
@@ -108,7 +108,8 @@ fn read_block(file: &mut File, block: &mut Vec<u8>) -> io::Result<usize> {
     file.take(BLOCK as u64).read_to_end(block)
 }
 
-/// Where a record says that it is of a recycled file. After one that is damaged otherwise, RocksDB leaves the block as well.
+/// Returns the offset of the block's first invalid record, if its type is recyclable. RocksDB skips the rest of a block after
+/// any other corruption.
 fn find_recycled(block: &[u8]) -> Option<usize> {
     let at = valid_bytes(block);
     is_recycled(*block.get(at + KIND)?).then_some(at)
@@ -128,12 +129,12 @@ fn valid_bytes(block: &[u8]) -> usize {
     if block.len() == BLOCK { BLOCK } else { at }
 }
 
-/// As db/log_format.h numbers them.
+/// The recyclable record types of db/log_format.h.
 fn is_recycled(kind: u8) -> bool {
     matches!(kind, 5..=8 | 11 | 131)
 }
 
-/// RocksDB stores checksums turned, as data may hold checksums itself.
+/// Undoes RocksDB's checksum masking, which it applies because data may itself contain checksums.
 fn unmask(stored: u32) -> u32 {
     stored.wrapping_sub(0xa282_ead8).rotate_left(15)
 }
@@ -146,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    /// A database, and its manifest.
+    /// Creates a database, and returns its directory and manifest path.
     fn database() -> (tempfile::TempDir, PathBuf) {
         let folder = tempfile::tempdir().unwrap();
         let mut options = Options::default();
@@ -162,7 +163,7 @@ mod tests {
         (folder, manifest)
     }
 
-    /// Where its records begin.
+    /// Returns the offset of each record.
     fn records(manifest: &[u8]) -> Vec<usize> {
         let mut starts = Vec::new();
         let mut at = 0;

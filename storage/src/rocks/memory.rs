@@ -1,7 +1,7 @@
-//! Cleaning memory groups: what nothing needs any more leaves RAM.
+//! Cleans in-memory groups by freeing the dead parts of purged entries.
 //!
-//! Stripping an entry asks the machine about each of its messages, under the machine's lock, so it is done only where
-//! enough died since it was done last.
+//! Stripping an entry queries the state machine for each message, under its lock. So entries are stripped only where enough data
+//! has died since the last time.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,21 +10,21 @@ use bytes::Bytes;
 use crate::group::Group;
 use crate::log::GroupId;
 
-/// Entries that are looked at together.
+/// Number of consecutive entries, called a unit, whose liveness is checked together.
 const UNIT: u64 = 1024;
 
-/// The part of a unit that has to be dead for it to be stripped. Lower than on disk: RAM is what streams are limited by.
+/// Fraction of dead bytes at which a unit is stripped. It is lower than on disk, because memory is what limits these streams.
 const GARBAGE: f64 = 0.2;
 
-/// What is remembered between cleanings.
+/// State kept between cleaning passes.
 #[derive(Default)]
 pub struct MemoryCleaner {
-    /// Bytes that were needed of each unit when it was stripped last.
+    /// The live bytes of each unit when it was last stripped, by group and first index.
     needed: HashMap<GroupId, BTreeMap<u64, u64>>,
 }
 
 impl MemoryCleaner {
-    /// Drops and strips the purged entries of a memory group. Returns the bytes that went.
+    /// Drops or strips the purged entries of an in-memory group. Returns the bytes freed.
     pub fn clean(&mut self, group: &Group) -> u64 {
         let liveness = group.liveness();
         let known = self.needed.entry(group.id).or_default();
@@ -57,7 +57,7 @@ impl MemoryCleaner {
                     .and_then(|liveness| liveness.strip(index, &data));
                 let length = stripped.as_ref().map_or(0, Bytes::len);
                 let mut state = group.lock();
-                // It was pinned meanwhile, if only for a moment: what was said to be needed does not hold.
+                // A pin was taken in the meantime, however briefly, so the reported liveness is unreliable.
                 if group.pins.newest() > pin {
                     return freed;
                 }
@@ -86,7 +86,7 @@ mod tests {
 
     const LEN: u64 = 100;
 
-    /// Needs the same part of each entry.
+    /// Reports the same number of live bytes for every entry.
     #[derive(Default)]
     struct Part {
         needed: AtomicU64,
@@ -100,13 +100,13 @@ mod tests {
 
         fn strip(&self, _: u64, entry: &Bytes) -> Option<Bytes> {
             self.strips.fetch_add(1, Ordering::Relaxed);
-            // What is left keeps its place, which takes a few bytes.
+            // A stripped entry keeps some overhead to preserve its layout.
             let needed = self.needed.load(Ordering::Relaxed) as usize;
             (needed > 0).then(|| entry.slice(..entry.len().min(needed + 40)))
         }
     }
 
-    /// Needs nothing, and is asked while somebody holds a pin for a moment.
+    /// Reports everything as dead, and briefly takes a pin during each `strip`.
     struct Pinned(Pins);
 
     impl Liveness for Pinned {
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(clean(LEN), (0, 0));
         assert_eq!(clean(90), (0, 0));
         assert_eq!(clean(20), (2 * UNIT * 40, 2 * UNIT));
-        // It holds three times what is needed, and will go on to.
+        // The entries now occupy three times their live size, but stripping them again would free nothing.
         assert_eq!(clean(20), (0, 0));
         assert_eq!(clean(18), (0, 0));
         assert_eq!(clean(10), (2 * UNIT * 10, 2 * UNIT));

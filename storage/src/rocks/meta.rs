@@ -1,9 +1,9 @@
-//! Rows of the log's `meta` column family: notes, purge points and where closed segments' entries are.
+//! Rows of the log's `meta` column family: notes, purge points, and the index of closed segments.
 //!
 //! ```text
 //! 'n' group u32 BE, note u8          a note
 //! 'f' group u32 BE                   first index that is not purged, u64
-//! 'a'                                the segment that is written to, u64
+//! 'a'                                the active segment, u64
 //! 'd' segment u64 BE, group u32 BE   version u8 = 1, then (first u64, last u64, bytes u64) for each run     (little-endian)
 //! ```
 
@@ -44,7 +44,7 @@ pub fn encode_runs<'a>(runs: impl IntoIterator<Item = &'a Run>) -> Vec<u8> {
     row
 }
 
-/// The runs of a row; `None`: it is not one.
+/// Decodes a segment index row. Returns `None` if it is malformed.
 pub fn decode_runs(segment: u64, row: &[u8]) -> Option<Vec<Run>> {
     let (&VERSION, fields) = row.split_first()? else {
         return None;
@@ -65,7 +65,7 @@ pub fn decode_runs(segment: u64, row: &[u8]) -> Option<Vec<Run>> {
     fields.chunks_exact(24).map(run).collect()
 }
 
-/// What a row of the column family says.
+/// A parsed row of the `meta` column family.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Row<'a> {
     Note(GroupId, u8, &'a [u8]),
@@ -74,7 +74,7 @@ pub enum Row<'a> {
     Directory(GroupId, Vec<Run>),
 }
 
-/// Takes a row apart; `None`: it is not one.
+/// Parses a row. Returns `None` if it is malformed.
 pub fn parse<'a>(key: &[u8], value: &'a [u8]) -> Option<Row<'a>> {
     let (kind, key) = key.split_first()?;
     let number = || Some(u64::from_le_bytes(value.try_into().ok()?));

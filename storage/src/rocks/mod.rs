@@ -1,4 +1,4 @@
-//! The store on RocksDB.
+//! The RocksDB implementation of the log and state stores.
 
 pub mod alone;
 pub mod alter;

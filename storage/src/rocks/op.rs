@@ -1,4 +1,4 @@
-//! What the writer is asked to do.
+//! Operations queued for the log writer.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::directory::Run;
 use crate::group::Group;
 use crate::log::{Done, Entry, Note};
 
-/// Something to be written.
+/// An operation for the log writer.
 pub enum Op {
     Append {
         group: Arc<Group>,
@@ -30,9 +30,9 @@ pub enum Op {
     Note {
         group: Arc<Group>,
         note: Note,
-        /// `None`: it is removed.
+        /// `None` removes the note.
         value: Option<Bytes>,
-        /// `None`: it is written with what comes next.
+        /// `None` defers the write until the next batch.
         done: Option<Done>,
     },
     Reset {
@@ -49,20 +49,20 @@ pub enum Op {
     Sync {
         done: Done,
     },
-    /// Runs that cleaning moved, or found to be dead.
+    /// Records runs that the cleaner has copied or found dead.
     Move {
         moved: Vec<Moved>,
         done: Done,
     },
 }
 
-/// A run that is now elsewhere.
+/// A run that the cleaner has copied or dropped.
 pub struct Moved {
     pub group: Arc<Group>,
-    /// The newest pin that was known when it was decided what is needed.
+    /// The group's newest pin number when liveness was checked.
     pub pin: u64,
     pub from: Run,
-    /// `None`: nothing of it is needed.
+    /// `None` if the run was entirely dead.
     pub to: Option<Run>,
 }
 
@@ -75,17 +75,17 @@ impl Op {
         }
     }
 
-    /// Whether it reads what is on disk, so that it can not share a batch with what comes before it.
+    /// Whether the operation reads the database, and so cannot share a batch with earlier operations.
     pub fn is_alone(&self) -> bool {
         matches!(self, Op::Truncate { .. } | Op::Reset { .. } | Op::Move { .. })
     }
 
-    /// Nothing is written for its sake.
+    /// Whether the operation waits for the next batch instead of triggering a write.
     pub fn may_wait(&self) -> bool {
         matches!(self, Op::Note { done: None, .. })
     }
 
-    /// Who is told how it went.
+    /// Returns the operation's completion callback, if it has one.
     pub fn into_done(self) -> Option<Done> {
         match self {
             Op::Append { done, .. } | Op::Note { done, .. } => done,

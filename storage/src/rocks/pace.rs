@@ -1,7 +1,8 @@
-//! How a closed segment goes to its file.
+//! Paces the flushing of closed segments.
 //!
-//! A disk takes what it is given in turn. While a segment is flushed in large pieces, each fsync of the log waits behind megabytes of
-//! it. Small pieces, one after the other, hold up nobody, and leave much of a disk's speed unused: they are for when there is time.
+//! A disk processes writes in order, so while a segment is flushed in large writes, each fsync of the log queues behind
+//! megabytes of data. Small sequential writes avoid that delay but waste much of the disk's throughput, so they are used only
+//! under low load.
 
 use std::ffi::{CStr, c_int};
 use std::ptr;
@@ -9,26 +10,27 @@ use std::ptr;
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, DB};
 
-/// There is time when a segment took so long to fill, which is 33 MB a second, and the one before it is in its file.
+/// The load is low if a segment took at least this long per byte to fill (33 MB/s), and the previous one has been flushed.
 const CALM_NS_A_BYTE: u64 = 30;
 
-/// Segments with time that follow one without, before pieces are small again: a disk may be too slow for them at any load.
+/// Consecutive low-load segments before returning to small writes. This is high because some disks are too slow for them at any
+/// load.
 const CALM_SEGMENTS: u32 = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pace {
-    /// Pieces of 64 KiB; each waits until the one before it is on the disk.
+    /// Writes of 64 KiB, each of which waits for the previous one to reach the disk.
     Gentle,
-    /// As a database is opened: pieces of 1 MiB, which wait for nothing.
+    /// The initial setting: writes of 1 MiB without waiting.
     #[default]
     Full,
 }
 
 impl Pace {
-    /// Holds for the flushes that begin from now on.
+    /// Applies this pacing to future flushes.
     ///
     /// # Errors
-    /// RocksDB's words. It keeps a copy of its options in a file, which it may not be able to write.
+    /// Returns RocksDB's message, for example if it cannot write its options file.
     pub fn set(self, db: &DB) -> Result<(), String> {
         let keys = [
             c"writable_file_max_buffer_size",
@@ -41,8 +43,8 @@ impl Pace {
         };
         let (keys, values) = (keys.map(CStr::as_ptr), values.map(CStr::as_ptr));
         let mut error = ptr::null_mut();
-        // SAFETY: the database is open while it is borrowed, and both arrays have so many strings, which live for ever. An error is a
-        // string that RocksDB has made for the caller to free.
+        // SAFETY: the database is open while it is borrowed, and both arrays hold `count` static C strings. A non-null `error`
+        // is a string that RocksDB allocated for the caller to free.
         unsafe {
             let count = keys.len() as c_int;
             ffi::rocksdb_set_db_options(db.as_raw_ptr(), count, keys.as_ptr(), values.as_ptr(), &mut error);
@@ -56,12 +58,12 @@ impl Pace {
     }
 }
 
-/// Chooses the pace by how segments come.
+/// Chooses the flush pacing from the rate at which segments fill.
 pub struct Pacer {
     pace: Pace,
-    /// When the segment that is written to was begun.
+    /// The time at which the active segment was started.
     begun_ns: u64,
-    /// Segments with time in a row.
+    /// Consecutive segments written under low load.
     calm: u32,
 }
 
@@ -74,7 +76,8 @@ impl Pacer {
         }
     }
 
-    /// The pace for this segment, if it is another than before. `is_behind`: an earlier one is still being flushed.
+    /// Returns the pacing for the segment just closed, if it has changed. `is_behind` means that an earlier segment is still
+    /// being flushed.
     pub fn segment_closed(&mut self, now_ns: u64, bytes: u64, is_behind: bool) -> Option<Pace> {
         let took_ns = now_ns.saturating_sub(std::mem::replace(&mut self.begun_ns, now_ns));
         self.calm = match is_behind || took_ns < bytes * CALM_NS_A_BYTE {

@@ -1,4 +1,4 @@
-//! Reading entries: from RAM, else from frames on disk.
+//! Reads entries from memory, or else from frames on disk.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -15,20 +15,20 @@ use crate::group::{Group, Place};
 use crate::log::{Entry, StorageError};
 use crate::metrics::Metrics;
 
-/// Bytes of frames that one look at the disk brings in, the one that is asked for included.
+/// Bytes of frames fetched by a random read, including the requested frame.
 const READ_AHEAD: usize = 16 << 10;
 
-/// The same for whoever reads in order, and the part of the cache that this is at most.
+/// Read-ahead for sequential readers. It is limited to the cache size divided by the next constant.
 const READ_ON: usize = 256 << 10;
 const READ_ON_OF_CACHE: usize = 64;
 
-/// How often a read looks again when cleaning moved the entry under it.
+/// Maximum lookups of an entry that the cleaner keeps moving during the read.
 const MAX_TRIES: u32 = 8;
 
-/// What a frame is to be of: a run of a group, in a generation.
+/// A group, one of its runs, and the group's truncation generation.
 type Of<'a> = (&'a Group, Run, u64);
 
-/// Reads entries.
+/// Reads entries through the frame cache.
 pub struct Reader<'a> {
     pub db: &'a LogDb,
     pub cache: &'a FrameCache,
@@ -60,7 +60,7 @@ impl Reader<'_> {
         self.lost(group, index)
     }
 
-    /// The same as far as RAM goes.
+    /// Like [`Self::get`], but uses only the in-memory tail and the frame cache.
     pub fn get_held(&self, group: &Group, index: u64) -> Result<Bytes, StorageError> {
         let missing = || StorageError::Missing {
             group: group.id.0,
@@ -100,7 +100,7 @@ impl Reader<'_> {
                     Some(frame) => frame.get(index),
                     None => match group.lock().place(index) {
                         Place::Here(data) => Some(data),
-                        // It left the tail: the frame has it.
+                        // The entry was evicted from the tail, so look up its frame.
                         _ => break,
                     },
                 };
@@ -116,7 +116,8 @@ impl Reader<'_> {
         Ok(entries)
     }
 
-    /// The frame that has an index, or `None` for RAM, and the end of what it is good for.
+    /// Returns the frame that holds `index`, or `None` if the entry is in memory, and the index up to which that source is
+    /// valid.
     fn stretch(&self, group: &Group, index: u64) -> Result<(Option<Frame>, u64), StorageError> {
         for _ in 0..MAX_TRIES {
             let place = group.lock().place(index);
@@ -146,7 +147,7 @@ impl Reader<'_> {
         self.lost(group, index)
     }
 
-    /// Whether an index may be absent where it was looked for.
+    /// Whether a failed lookup means that the entry was cleaned away, as opposed to moved or lost.
     fn may_miss(&self, group: &Group, run: Run, index: u64) -> bool {
         (run.is_cold() || index < group.lock().first) && self.is_still_in(group, run, index)
     }
@@ -155,7 +156,7 @@ impl Reader<'_> {
         matches!(group.lock().place(index), Place::In(now, _) if now.segment == run.segment)
     }
 
-    /// The directory says where it is, and it is not there.
+    /// Reports corruption: the segment index lists an entry that is not on disk.
     pub(super) fn lost<T>(&self, group: &Group, index: u64) -> Result<T, StorageError> {
         Err(damaged(
             self.db,
@@ -163,7 +164,7 @@ impl Reader<'_> {
         ))
     }
 
-    /// The frame of a run that covers an index; `None`: there is none.
+    /// Returns the run's frame that covers `index`, if any.
     fn frame(
         &self,
         group: &Group,
@@ -186,11 +187,11 @@ impl Reader<'_> {
         let Some(wanted) = self.take(&source, &rows, (group, run, generation))? else {
             return rows.status().map(|()| None).map_err(|error| source.error(&error));
         };
-        // Small frames come together: the one that is asked for next is mostly beside it.
+        // Read ahead into the cache, because the next request is usually for a neighboring frame.
         let mut ahead = wanted.size();
         while ahead < enough {
             rows.next();
-            // What is wrong behind it is said to whoever asks for that.
+            // Ignore read-ahead errors. A reader of those entries will get them.
             let Ok(Some(frame)) = self.take(&source, &rows, (group, run, generation)) else {
                 break;
             };
@@ -199,8 +200,8 @@ impl Reader<'_> {
         Ok(wanted.covers(index).then_some(wanted))
     }
 
-    /// Where the frame of an entry is, and how many bytes are read from there on. `is_next`: the frame before it was read lately, so
-    /// the entry mostly begins its frame. Searching back would read that one again.
+    /// Positions an iterator at an entry's frame, and returns it with the read-ahead size. `is_sequential` means that the
+    /// previous frame is cached, so the entry probably starts a frame, and seeking backward would reread the previous one.
     fn seek<'a>(
         &self,
         source: &db::Frames<'a>,
@@ -220,7 +221,8 @@ impl Reader<'_> {
         (rows, READ_AHEAD)
     }
 
-    /// The frame where RocksDB can not read a block: it may be the next one, which the search for the entry touches.
+    /// Finds the frame after a failed seek, by scanning forward from an earlier position. The corrupt block may be a neighbor
+    /// that the seek merely touched.
     fn beside_damage(
         &self,
         source: &db::Frames<'_>,
@@ -246,7 +248,8 @@ impl Reader<'_> {
         rows.status().map(|()| None).map_err(|error| source.error(&error))
     }
 
-    /// The frame at a position, which goes into the cache; `None`: it is not of the run, or there is none.
+    /// Decodes and caches the frame at the iterator's position. Returns `None` at the end, or if it belongs to another segment
+    /// or group.
     fn take(
         &self,
         source: &db::Frames<'_>,

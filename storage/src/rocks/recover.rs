@@ -1,4 +1,4 @@
-//! What a log's database holds, found out when it is opened.
+//! Recovers the log's in-memory state from its database at startup.
 
 use std::collections::BTreeMap;
 
@@ -12,24 +12,24 @@ use crate::frame::{FRAME_OVERHEAD, Frame, key, parse_key};
 use crate::group::Found;
 use crate::log::{GroupId, StorageError};
 
-/// A log as it is on disk.
+/// The log's state as recovered from disk.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     pub groups: BTreeMap<GroupId, Found>,
-    /// The segment that was written to.
+    /// The segment that was active last.
     pub active: u64,
-    /// Whether it has anything.
+    /// Whether that segment contains any frames.
     pub is_active_used: bool,
     /// The number of the next cold segment.
     pub next_cold: u64,
 }
 
-/// Reads notes and directory, and all of the segment that was written to last.
+/// Reads the notes and the segment index, and scans the active segment.
 pub fn recover(db: &LogDb) -> Result<Recovered, StorageError> {
     recover_with(db, Err)
 }
 
-/// The same without what can not be read.
+/// Like [`recover`], but skips unreadable data.
 pub fn recover_rest(db: &LogDb) -> Result<Recovered, StorageError> {
     recover_with(db, |error| {
         tracing::warn!("skipping unreadable data: {error}");
@@ -47,7 +47,7 @@ fn recover_with(
         ..Recovered::default()
     };
     read_meta(db, &mut recovered).or_else(&on_damage)?;
-    // A group whose frames end in damage is left, and the next one is looked at.
+    // After corruption in one group's frames, continue with the next group.
     let mut from = GroupId(0);
     while let Err((group, error)) = read_active(db, &mut recovered, from) {
         on_damage(error)?;
@@ -84,7 +84,7 @@ fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> 
     Ok(())
 }
 
-/// Adds the frames of the segment that was written to, of the groups from one on. On damage, says which group was at it.
+/// Adds the active segment's frames of the groups from `from` on. An error includes the group that was being read.
 fn read_active(db: &LogDb, recovered: &mut Recovered, from: GroupId) -> Result<(), (GroupId, StorageError)> {
     let mut at = from;
     let mut frames = Frames::new(db, false, recovered.active, from).map_err(|error| (at, error))?;
@@ -103,14 +103,14 @@ fn read_active(db: &LogDb, recovered: &mut Recovered, from: GroupId) -> Result<(
     Ok(())
 }
 
-/// All frames from a segment on, each checked.
+/// Iterates over frames in key order, verifying each.
 pub struct Frames<'a> {
     source: db::Frames<'a>,
     rows: DBRawIterator<'a>,
 }
 
 impl<'a> Frames<'a> {
-    /// From the first frame of a group in a segment on.
+    /// Starts at the group's first frame in the segment.
     pub fn new(
         db: &'a LogDb,
         is_cold: bool,
@@ -123,7 +123,7 @@ impl<'a> Frames<'a> {
         Ok(Frames { source, rows })
     }
 
-    /// The next frame; `None`: that was all.
+    /// Returns the next frame with its segment and group, or `None` at the end.
     pub fn next(&mut self) -> Result<Option<(u64, GroupId, Frame)>, StorageError> {
         let Some((key, value)) = self.rows.item() else {
             return self
@@ -138,7 +138,7 @@ impl<'a> Frames<'a> {
     }
 }
 
-/// Checks a frame.
+/// Parses a frame's key and verifies its value.
 pub fn decode(
     source: &db::Frames<'_>,
     key: &[u8],
@@ -155,7 +155,7 @@ pub fn decode(
     Ok((segment, group, frame))
 }
 
-/// All that is cold is in files, also what no directory row names.
+/// Returns the highest cold segment in any table file, even one that the segment index does not list.
 fn last_cold_segment(db: &LogDb) -> Result<Option<u64>, StorageError> {
     let files = db.frames(true)?.files()?;
     Ok(files.last().and_then(parse_key).map(|(segment, ..)| segment))

@@ -1,7 +1,7 @@
-//! A state that can not be read as a whole: what can be read of it is copied into a new one.
+//! Salvages a corrupt state database by copying its readable rows into a new one.
 //!
-//! The damaged one is kept aside until what is lost has been dealt with ([`forget`]): a repair that was interrupted
-//! begins again with it.
+//! The corrupt database is quarantined until the loss has been handled ([`remove_quarantined`]), so an interrupted repair can
+//! start over from it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -16,32 +16,32 @@ use crate::state::{Batch, StateStore};
 
 /// Rows are copied in batches of this size.
 const STEP_BYTES: usize = 1 << 20;
-/// How much of a key is looked at, to find where rows can be read again. It is a bound, not a promise: where keys are the
-/// same for longer, some rows more are lost.
+/// Maximum key length explored in the search for the next readable row. If keys share a longer prefix, some readable rows are
+/// lost too.
 const MAX_KEY: usize = 512;
 
-/// Rows that are lost: keys behind one that was read, and before the next one that was.
+/// A range of lost rows, strictly between two readable keys.
 #[derive(Clone, Debug)]
 pub struct LostRows {
     pub after: Vec<u8>,
-    /// `None`: all that follow.
+    /// `None` if the range extends to the end.
     pub before: Option<Vec<u8>>,
     pub error: StorageError,
 }
 
 impl LostRows {
-    /// Whether one of them may have been between `from` and `to`, `to` excluded.
+    /// Whether the lost range may overlap `from..to`.
     pub fn may_touch(&self, from: &[u8], to: &[u8]) -> bool {
         self.after.as_slice() < to && self.before.as_deref().is_none_or(|before| before > from)
     }
 }
 
-/// Where the damaged state is kept.
+/// The path of the quarantined state database.
 fn aside(folder: &Folder) -> PathBuf {
     folder.path().join("state.damaged")
 }
 
-/// Why the store is not to be used: a repair of its state did not end.
+/// Fails if a state repair was interrupted, which leaves the store unusable.
 pub fn check_ended(folder: &Folder) -> Result<(), StorageError> {
     let aside = aside(folder);
     match aside.exists() {
@@ -54,15 +54,16 @@ pub fn check_ended(folder: &Folder) -> Result<(), StorageError> {
     }
 }
 
-/// Makes the state one that can be read. Says which rows are lost.
-/// `stale` says why its manifest cannot be trusted, even if RocksDB opens it.
+/// Makes the state readable, and returns the ranges of lost rows.
+///
+/// `stale` is a reason to distrust the state's manifest even if RocksDB opens it.
 pub fn salvage(
     folder: &Folder,
     options: &Options,
     stale: Option<StorageError>,
 ) -> Result<Vec<LostRows>, StorageError> {
     let (state, aside) = (folder.state(), aside(folder));
-    // What it lost the first time may not show any more.
+    // After an interrupted repair, the original loss may no longer be detectable.
     let again = check_ended(folder).err();
     if again.is_some() {
         remove(&state)?;
@@ -93,13 +94,13 @@ pub fn salvage(
     Ok(lost)
 }
 
-/// What is lost has been dealt with.
+/// Deletes the quarantined state, once the loss has been handled.
 pub fn forget(folder: &Folder) -> Result<(), StorageError> {
     remove(&aside(folder))
 }
 
-/// Opens it without the files that can not be opened, or, where it does not say any more which files there are, with
-/// those that are found; then any row may be missing, or an older one. `None`: there is nothing to be opened.
+/// Opens the state, tolerating unreadable files. If the manifest is unusable, rebuilds it from the remaining files, after which
+/// any row may be missing or stale. Returns no database if that fails too.
 fn open_anyhow(
     state: &Path,
     options: &Options,
@@ -119,7 +120,7 @@ fn open_anyhow(
     }
 }
 
-/// Any row may be lost.
+/// Returns a loss that covers all keys.
 fn any(error: StorageError) -> LostRows {
     LostRows {
         after: Vec::new(),
@@ -151,7 +152,7 @@ fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, Stora
                     error,
                 });
                 let Some(before) = before else { break };
-                // An iterator may hold on to the error of an earlier place.
+                // Use a new iterator, because the old one may retain its error.
                 rows = source.all_rows();
                 moved = rows.seek(&before);
             }
@@ -162,14 +163,14 @@ fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, Stora
     Ok(lost)
 }
 
-/// The first row that can be read, where the one behind `after` can not; `None`: none can.
+/// Finds the first readable key beyond the corruption that follows `after`, if there is one.
 fn next_readable(source: &RocksState, after: &[u8]) -> Option<Vec<u8>> {
     let look = |key: &[u8]| -> Result<Option<Vec<u8>>, StorageError> {
         let mut rows = source.all_rows();
         rows.seek(key)?;
         Ok(rows.current().map(|(key, _)| key.to_vec()))
     };
-    // From `bad` on nothing can be read, from `found` on something can: byte by byte the two come closer.
+    // Binary search, one key byte at a time: seeking to `bad` fails, and `found` is the lowest readable key so far.
     let (mut bad, mut found) = (Vec::new(), None);
     while bad.len() < MAX_KEY {
         let (mut low, mut high) = (0_u16, 256);
@@ -196,7 +197,7 @@ fn remove(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Durable when it returns.
+/// Renames a database directory durably.
 fn rename(folder: &Folder, from: &Path, to: &Path) -> Result<(), StorageError> {
     let renamed = fs::rename(from, to).and_then(|()| File::open(folder.path())?.sync_all());
     renamed.map_err(|error| failed(from, &error))

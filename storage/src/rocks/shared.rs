@@ -1,4 +1,4 @@
-//! What the threads of a log share, and what has to be done at intervals.
+//! State shared by the log's threads, and the periodic maintenance thread.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,15 +22,16 @@ use crate::options::Options;
 use crate::space::Space;
 use crate::watermark::{Marks, Watermark};
 
-/// How far the watermark is behind, at most, while the disk keeps up.
+/// Minimum interval between watermark writes, and so its lag while the disk keeps up.
 const WATERMARK_EVERY: Duration = Duration::from_millis(50);
-/// How often the free space is looked at.
+/// Interval between free space checks.
 const SPACE_EVERY: Duration = Duration::from_millis(500);
 
-/// Opening it again ends what clients are at: not more often, where the disk seems to have room and has none.
+/// Minimum time before reopening the store. Reopening disconnects clients, so this limits the harm if the disk only appears to
+/// have space.
 const OPEN_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// What the threads of a log share.
+/// State shared by the log's threads.
 pub struct Shared {
     pub db: LogDb,
     pub options: Options,
@@ -38,18 +39,18 @@ pub struct Shared {
     pub cache: FrameCache,
     pub space: Space,
     pub groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
-    /// The segment that is written to.
+    /// The segment that receives appends.
     pub active: AtomicU64,
-    /// How many were closed at the last cleaning.
+    /// The number of closed segments at the last cleaning pass.
     pub closed: AtomicU64,
-    /// Of the segment that was closed last.
+    /// The flush pacing of the most recently closed segment.
     pub pace: AtomicCell<Pace>,
     folder: Folder,
     watermark: Watermark,
     /// While loss is being accepted, the watermark keeps these marks, so that an interrupted repair finds the same loss again.
     pub unreported: ArcSwapOption<Marks>,
     is_watermark_old: AtomicBool,
-    /// The thread that writes it.
+    /// The maintenance thread, which writes the watermark.
     keeper: OnceLock<Thread>,
     read_only: ArcSwap<Option<StorageError>>,
     _lock: Arc<Lock>,
@@ -96,8 +97,8 @@ impl Shared {
         self.read_only.store(Arc::new(Some(reason)));
     }
 
-    /// Damage that is found while running makes the store read-only: it can not prove that it is whole. Files that a network
-    /// file system does not know any more are whole, and have to be opened again.
+    /// Reacts to an error at run time. Corruption makes the store read-only, because it can no longer prove that it is intact. A
+    /// stale handle on a network file system only requires reopening it.
     pub fn found(&self, error: &StorageError) {
         if let StorageError::Io(what) = error
             && is_stale(what)
@@ -117,7 +118,7 @@ impl Shared {
         self.read_only.load().as_ref().clone()
     }
 
-    /// A write to the log was synced. Only the writer calls this, so no other write is under way.
+    /// Records the sequence number of a synced write. Only the writer calls this, so no other write is in progress.
     pub fn note_synced(&self) {
         self.watermark.databases().sequence = self.db.raw().latest_sequence_number();
     }
@@ -133,7 +134,7 @@ impl Shared {
         }
     }
 
-    /// Something became durable.
+    /// Marks the watermark as outdated and wakes the maintenance thread.
     pub fn watermark_changed(&self) {
         if !self.is_watermark_old.swap(true, Ordering::AcqRel)
             && let Some(keeper) = self.keeper.get()
@@ -142,7 +143,7 @@ impl Shared {
         }
     }
 
-    /// Says that a group's log is about to end earlier. Durable when it returns.
+    /// Durably lowers the watermark before a group's log is truncated.
     pub fn lower_watermark(&self) -> Result<(), StorageError> {
         self.watermark.lower(|| self.marks())
     }
@@ -157,7 +158,7 @@ impl Shared {
                     .watermark_bytes
                     .fetch_add(bytes as u64, Ordering::Relaxed),
             ),
-            // The one before still holds: it says less than there is.
+            // The previous watermark is still valid, since it only understates what is durable.
             Err(StorageError::Full { .. }) => self.is_watermark_old.store(true, Ordering::Release),
             Err(error) => abort(&error.to_string()),
         }
@@ -173,7 +174,7 @@ impl Shared {
     }
 }
 
-/// Waits, for a store that was opened for reading only because the disk was full, until it can be opened as it should.
+/// Waits for free space and then requests a reopen. It runs for a store that was opened read-only because the disk was full.
 pub fn wait_for_room(shared: &Shared, stop: &AtomicBool) {
     let clock = &shared.options.env.clock;
     let began = clock.now_ns();
@@ -187,9 +188,9 @@ pub fn wait_for_room(shared: &Shared, stop: &AtomicBool) {
     }
 }
 
-/// Does what has to be done at intervals, until it is stopped.
+/// Writes the watermark and checks free space periodically, until `stop` is set.
 pub fn keep(shared: &Shared, stop: &AtomicBool) {
-    // Nobody else sets it.
+    // Only this thread sets it.
     let _ = shared.keeper.set(thread::current());
     let clock = &shared.options.env.clock;
     let since = |at: u64| Duration::from_nanos(clock.now_ns().saturating_sub(at));
@@ -206,7 +207,7 @@ pub fn keep(shared: &Shared, stop: &AtomicBool) {
                 .free_bytes
                 .store(shared.space.free_bytes(), Ordering::Relaxed);
         }
-        // Not more often than it may be behind, and not at all while nothing changes.
+        // Wait at least `WATERMARK_INTERVAL`, and until the next space check if the watermark is unchanged.
         while !stop.load(Ordering::Acquire) {
             let is_old = shared.is_watermark_old.load(Ordering::Acquire);
             let until = if is_old { WATERMARK_EVERY } else { SPACE_EVERY };

@@ -1,7 +1,7 @@
-//! How the room of a deleted file is given back.
+//! Frees a deleted file's space incrementally.
 //!
-//! A file system frees a file's blocks in one go, and each fsync beside it waits for that. A file that is open keeps its blocks when
-//! it is deleted, and can be cut off piece by piece.
+//! A file system frees all of a file's blocks at once, which stalls concurrent fsyncs. An open file keeps its blocks after
+//! deletion, so it can be truncated in small steps instead.
 
 use std::fs::File;
 use std::io;
@@ -12,18 +12,18 @@ use std::time::Duration;
 
 const PIECE_BYTES: u64 = 2 << 20;
 
-/// Between two pieces, for the fsyncs that have waited.
+/// Delay between truncation steps, which lets pending fsyncs proceed.
 const PAUSE: Duration = Duration::from_millis(3);
 
-/// Files that are held at once. Those beyond go in one piece.
+/// Maximum files held open. Any others are freed at once.
 const MAX_FILES: usize = 8;
 
-/// Files that are about to be deleted, open.
+/// Open handles of files that are about to be deleted.
 #[derive(Default)]
 pub struct Held(Vec<(PathBuf, File)>);
 
 impl Held {
-    /// One that can not be opened goes in one piece.
+    /// Opens these files. Any that cannot be opened will be freed at once on deletion.
     pub fn open(&mut self, paths: impl IntoIterator<Item = PathBuf>) {
         let open = |path: PathBuf| {
             let file = File::options().write(true).open(&path).ok()?;
@@ -33,8 +33,8 @@ impl Held {
         self.0.extend(paths.into_iter().filter_map(open).take(room));
     }
 
-    /// Gives back the room of those that were deleted meanwhile, and holds the others: RocksDB deletes no file that a flush or
-    /// a reader may look at. Blocking.
+    /// Truncates the files that have been deleted, and keeps the others: RocksDB delays deleting a file that a flush or reader
+    /// may use. Blocks.
     pub fn shrink(&mut self) {
         for (_, file) in self.0.extract_if(.., |(path, _)| !path.exists()) {
             if let Err(error) = shrink(&file) {
@@ -46,7 +46,7 @@ impl Held {
 
 fn shrink(file: &File) -> io::Result<()> {
     let about = file.metadata()?;
-    // A backup has a link to it.
+    // Another hard link, such as a backup, still uses the file.
     if about.nlink() > 0 {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Looking at every frame there is.
+//! Verifies the log's frames.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::directory::Run;
 use crate::frame::{Frame, key, parse_key};
 use crate::log::{GroupId, StorageError};
 
-/// Entries that can not be read.
+/// A range of unreadable entries.
 #[derive(Clone, Debug)]
 pub struct Lost {
     pub group: GroupId,
@@ -19,22 +19,22 @@ pub struct Lost {
     pub error: StorageError,
 }
 
-/// What was looked at.
+/// The result of a verification.
 #[derive(Clone, Debug, Default)]
 pub struct Verified {
     pub frames: u64,
     pub lost: Vec<Lost>,
 }
 
-/// How much is looked at.
+/// The scope of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// Runs with something that is not purged. Of the others, whether there is a file for them at all.
+    /// Runs with unpurged entries. Fully purged runs are read only if no file covers them.
     Log,
     All,
 }
 
-/// Reads and checks the frames that the directory names.
+/// Reads and verifies the frames that the segment index lists.
 pub fn verify(db: &LogDb, recovered: &Recovered, extent: Extent) -> Result<Verified, StorageError> {
     let mut verified = Verified::default();
     let (hot, cold) = (db.frames(false)?.files()?, db.frames(true)?.files()?);
@@ -60,13 +60,13 @@ pub fn verify(db: &LogDb, recovered: &Recovered, extent: Extent) -> Result<Verif
     Ok(verified)
 }
 
-/// A walk over the frames of a run.
+/// Verifies the frames of one run.
 struct Walk<'a> {
     source: &'a db::Frames<'a>,
     rows: DBRawIterator<'a>,
     group: GroupId,
     run: Run,
-    /// Where the group's log begins: what is below it may have been cleaned away.
+    /// The group's first unpurged index. Earlier entries may have been cleaned away.
     log_first: u64,
     verified: &'a mut Verified,
 }
@@ -101,7 +101,7 @@ impl Walk<'_> {
         place.is_none_or(|(segment, group, _)| (segment, group) != (self.run.segment, self.group))
     }
 
-    /// The frame at the position; `None`: there is none of this run any more.
+    /// Returns the frame at the iterator's position, or `None` past the end of the run.
     fn frame(&self) -> Result<Option<Frame>, StorageError> {
         let Some((key, value)) = self.rows.item() else {
             return self
@@ -117,16 +117,16 @@ impl Walk<'_> {
         Ok((frame.first() <= self.run.last).then_some(frame))
     }
 
-    /// Goes on to the first frame behind `index` that can be read; returns its first index, or the run's end.
+    /// Advances to the first readable frame after `index`. Returns its first index, or the end of the run.
     fn skip(&mut self, index: u64) -> u64 {
-        // A frame that RocksDB can read and that is wrong in itself has a next one.
+        // If RocksDB read the block and only the frame is corrupt, the iterator can simply advance.
         while self.rows.valid() {
             self.rows.next();
             if let Ok(frame) = self.frame() {
                 return self.begin(frame, index);
             }
         }
-        // A block that it can not read hides where the next one begins: that is searched for.
+        // An unreadable block invalidates the iterator, so find the next readable frame by exponential and binary search.
         let (mut bad, mut step) = (index, 1);
         while self.seek(index.saturating_add(step)).is_err() {
             bad = index.saturating_add(step);
@@ -148,7 +148,7 @@ impl Walk<'_> {
     }
 
     fn seek(&mut self, index: u64) -> Result<Option<Frame>, StorageError> {
-        // An iterator may hold on to the error of an earlier place.
+        // Use a new iterator, because the old one may retain its error.
         self.rows = self.source.rows();
         self.rows.seek(key(self.run.segment, self.group, index));
         self.frame()
@@ -158,8 +158,8 @@ impl Walk<'_> {
         frame.map_or(self.run.last + 1, |frame| frame.first().max(index + 1))
     }
 
-    /// There is no frame for these. They were cleaned away, or never restored, unless they are part of the log, or all there
-    /// is.
+    /// Handles indexes without a frame. Purged ones may have been cleaned away or never restored, so they count as lost only if
+    /// the whole run is missing.
     fn miss(&mut self, mut indexes: Range<u64>) {
         if indexes != self.run.range() {
             indexes.start = indexes.start.max(self.log_first);

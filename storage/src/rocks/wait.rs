@@ -1,4 +1,4 @@
-//! Waiting with a write until the disk takes it: what is dropped here could not be made good.
+//! Retries writes until the disk accepts them, because dropping one would be unrecoverable.
 
 use std::thread;
 use std::time::Duration;
@@ -7,20 +7,19 @@ use super::error::{Failure, abort};
 use crate::log::StorageError;
 use crate::space::Space;
 
-/// Between two tries.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Tries between two looks at whether the disk would take it, and RocksDB does not.
+/// Attempts between probes for whether the disk has space although RocksDB still refuses writes.
 const TRIES_A_LOOK: u32 = 5;
 
-/// RocksDB goes on by itself after a full disk, mostly. After so many tries it will not.
+/// RocksDB usually recovers from a full disk by itself. After this many attempts it is assumed to be stuck.
 const RECOVERS: u32 = 150;
 
-/// A write that is tried again until it succeeds.
+/// The retry state of one blocked operation.
 pub struct Wait<'a> {
     space: &'a Space,
     tries: u32,
-    /// Looks at which the disk had room, and RocksDB refused all the same.
+    /// Probes that found space on the disk while RocksDB still refused the write.
     refused: u32,
 }
 
@@ -33,10 +32,10 @@ impl<'a> Wait<'a> {
         }
     }
 
-    /// Waits a moment after a failure that passes. Any other ends the process, since what is on disk is unknown then.
+    /// Sleeps briefly after a transient failure. A fatal one aborts the process, because the on-disk state is unknown.
     ///
     /// # Errors
-    /// It is not to be tried again: what it stands on is damaged, or the store is being closed.
+    /// The operation must not be retried: data that it needs is corrupt, or the store is closing.
     pub fn after(&mut self, failure: Failure) -> Result<(), StorageError> {
         let is_room = !matches!(failure, Failure::NoFiles(_));
         let (what, is_held) = match failure {
@@ -46,7 +45,7 @@ impl<'a> Wait<'a> {
             Failure::Broken(what) => abort(&what),
         };
         if self.tries == 0 {
-            // Whoever reads the line finds it so.
+            // Mark the store as full before logging that it is.
             self.space.begin_waiting();
             tracing::error!("rejecting new writes; pending writes are blocked: {what}");
         }
@@ -70,7 +69,7 @@ impl<'a> Wait<'a> {
     }
 }
 
-/// Reads, also where no file is left to open for a while.
+/// Runs a read, retrying while file descriptors are exhausted.
 pub fn patiently<T>(
     space: &Space,
     mut read: impl FnMut() -> Result<T, StorageError>,
@@ -84,14 +83,14 @@ pub fn patiently<T>(
     }
 }
 
-/// Files that a flush, and what follows it, has open at once.
+/// Descriptors that a flush and the following compaction need at once.
 const FLUSH_FILES: usize = 16;
 
 impl Wait<'_> {
-    /// Waits until there are enough files left for a flush: RocksDB would take nothing any more after one that failed.
+    /// Waits until a flush has enough descriptors and inodes, because RocksDB refuses all writes after a failed flush.
     ///
     /// # Errors
-    /// The store is being closed.
+    /// The store is closing.
     pub fn for_files(mut self) -> Result<(), StorageError> {
         while let Err(what) = self.space.are_files_left(FLUSH_FILES) {
             self.after(Failure::NoFiles(what.to_string()))?;

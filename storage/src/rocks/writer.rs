@@ -1,4 +1,4 @@
-//! The one thread that writes the log: everything that waits goes into one batch, one fsync, then everybody is told.
+//! The log writer thread. It implements group commit: all pending operations share one batch and one fsync, and then complete.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,24 +21,24 @@ use crate::frame;
 use crate::group::Group;
 use crate::log::{Entry, GroupId, Note, StorageError};
 
-/// After so many bytes the free space is looked at, and earlier where there is little.
+/// Bytes written between free space checks. Checks are more frequent when space is low.
 const MEASURE_BYTES: u64 = 8 << 20;
 
-/// Entries that left RAM's bound behind them.
+/// A written append whose entries are still in the in-memory tail.
 struct Kept {
     group: Arc<Group>,
     last: u64,
     bytes: usize,
 }
 
-/// The writer's own state.
+/// The writer thread's state.
 pub struct Writer {
     pub(super) shared: Arc<Shared>,
     ops: Receiver<Op>,
-    /// The segment that is written to, and what it holds.
+    /// The active segment's number and size.
     pub(super) active: u64,
     active_bytes: u64,
-    /// Written since the free space was looked at.
+    /// Bytes written since the last free space check.
     unmeasured_bytes: u64,
     active_groups: BTreeMap<GroupId, Arc<Group>>,
     kept: VecDeque<Kept>,
@@ -63,7 +63,7 @@ impl Writer {
         }
     }
 
-    /// Writes until nobody can hand over anything any more, or nothing can be written: then all that comes is refused.
+    /// Writes until the queue is closed. After an unrecoverable error, fails all further operations.
     pub fn run(mut self) {
         let mut next = None;
         while let Some(op) = next.take().or_else(|| self.ops.recv().ok()) {
@@ -81,7 +81,7 @@ impl Writer {
         }
     }
 
-    /// What waits and can share a batch, its size, and what comes next and can not.
+    /// Collects queued operations into a batch. Returns them, their size, and the following operation if it needs its own batch.
     fn collect(&self, op: Op) -> (Vec<Op>, usize, Option<Op>) {
         let mut bytes = op.bytes();
         let mut may_wait = op.may_wait();
@@ -234,10 +234,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what `build` makes, as often as it takes; nothing where that is nothing.
+    /// Builds and commits a batch, retrying after transient failures. An empty batch is not written.
     ///
     /// # Errors
-    /// It can not be written, and neither can anything after it: something is damaged, or the store is being closed.
+    /// No further write can succeed: data is corrupt, or the store is closing.
     pub(super) fn persist<T>(
         &mut self,
         mut build: impl FnMut(&mut Writer, &mut WriteBatch) -> Result<T, StorageError>,
@@ -254,7 +254,7 @@ impl Writer {
                 },
                 Err(error) => Failure::from(error),
             };
-            // Whoever is told of it finds the store as it is now.
+            // Record the error before returning it, so that callbacks already see the store as read-only.
             wait.after(failure).inspect_err(|error| shared.found(error))?;
         }
     }
@@ -327,7 +327,7 @@ impl Writer {
         }
     }
 
-    /// Forgets the oldest entries in RAM, down to the bound.
+    /// Evicts the oldest entries from the in-memory tail until it is within its limit.
     fn evict(&mut self) {
         while self.kept_bytes > self.shared.options.tail_bytes {
             let Some(oldest) = self.kept.pop_front() else {
@@ -342,7 +342,7 @@ impl Writer {
             .store(self.kept_bytes as u64, Ordering::Relaxed);
     }
 
-    /// Closes the segment: its directory is written, and what follows goes into the next one.
+    /// Closes the active segment: writes its index rows, starts its flush, and begins the next segment.
     fn rotate(&mut self) -> Result<(), StorageError> {
         self.persist(|writer, batch| writer.put_directory(batch))?;
         Wait::new(&self.shared.space).for_files()?;
@@ -355,7 +355,7 @@ impl Writer {
             db.set_pace(false, pace);
         }
         if let Err(error) = db.rotate() {
-            // The segment stays in the log's own file and in RAM until there is room.
+            // The segment stays in the WAL and in memory until there is space to flush it.
             tracing::warn!("cannot flush log segment: {error}");
         }
         self.active += 1;
@@ -382,7 +382,7 @@ impl Writer {
     }
 }
 
-/// Tells whoever waits for an operation that it is not done.
+/// Completes an operation with an error.
 pub(super) fn refuse(op: Op, error: &StorageError) {
     if let Some(done) = op.into_done() {
         done(Err(error.clone()));

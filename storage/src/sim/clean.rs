@@ -1,4 +1,4 @@
-//! Cleaning the simulated log: what is purged is stripped, entry by entry.
+//! Cleans the simulated log by stripping each purged entry.
 
 use bytes::Bytes;
 
@@ -67,7 +67,7 @@ impl SimLog {
         for (pin, record) in records {
             let id = record.group;
             self.change(id, Box::new(|_| ()), |group| {
-                // It may have been pinned meanwhile, if only for a moment, or be gone.
+                // Skip the entry if it has been removed, or pinned even briefly, in the meantime.
                 let is_there = group.pins.newest() == pin
                     && record.index < group.first
                     && group.entries.contains_key(&record.index);

@@ -11,7 +11,7 @@ use crate::log::GroupId;
 const HEADER: usize = 8;
 const FIXED: usize = 13;
 
-/// A record.
+/// One journal record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub kind: u8,
@@ -24,13 +24,13 @@ pub const ENTRY: u8 = 1;
 pub const TRUNCATE: u8 = 2;
 pub const PURGE: u8 = 3;
 pub const NOTE: u8 = 4;
-/// An entry as cleaning left it.
+/// An entry as stripped by the cleaner.
 pub const STRIPPED: u8 = 5;
 pub const CLEANED: u8 = 6;
 pub const BATCH: u8 = 7;
 pub const UNNOTE: u8 = 8;
 pub const RESET: u8 = 9;
-/// An entry below the log.
+/// A snapshot entry restored below the log's first index.
 pub const RESTORED: u8 = 10;
 
 impl Record {
@@ -45,7 +45,7 @@ impl Record {
     }
 }
 
-/// The records of a file up to the first that is not whole, and how long they are.
+/// Decodes records up to the first incomplete or corrupt one. Returns them and their total length.
 pub fn decode(file: Vec<u8>) -> (Vec<Record>, usize) {
     let file = Bytes::from(file);
     let mut records = Vec::new();

@@ -1,4 +1,4 @@
-//! A disk in memory that forgets, tears and flips what was not synced.
+//! An in-memory disk that loses, tears and corrupts unsynced data in a crash.
 
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ pub enum File {
     Watermark,
 }
 
-/// The disk. Clones are the same one.
+/// A simulated disk. Clones share its contents.
 #[derive(Clone)]
 pub struct Disk(Arc<Mutex<Inner>>);
 
 struct Inner {
     files: [Content; 3],
     random: u64,
-    /// Syncs are reported and not done.
+    /// Syncs report success but do nothing.
     lies: bool,
     free_bytes: u64,
 }
@@ -31,7 +31,7 @@ struct Content {
 }
 
 impl Disk {
-    /// An empty disk; whatever happens by chance follows from the seed.
+    /// Creates an empty disk whose random faults are determined by `seed`.
     pub fn new(seed: u64) -> Disk {
         let random = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         Disk(Arc::new(Mutex::new(Inner {
@@ -42,7 +42,7 @@ impl Disk {
         })))
     }
 
-    /// From now on syncs do nothing, and say that they did.
+    /// Makes syncs report success without doing anything, until the next crash.
     pub fn lie(&self) {
         self.lock().lies = true;
     }
@@ -65,7 +65,7 @@ impl Disk {
         self.len(file) == 0
     }
 
-    /// Power goes: of what was not synced, a prefix of each file stays, whose last bytes may be flipped.
+    /// Simulates a power loss. Each file keeps a random prefix of its unsynced data, possibly with a flipped bit near the end.
     pub fn crash(&self) {
         let mut inner = self.lock();
         for file in 0..inner.files.len() {
@@ -83,7 +83,7 @@ impl Disk {
         inner.lies = false;
     }
 
-    /// Changes a bit of what is on disk.
+    /// Flips a bit in a file's synced data.
     pub fn flip(&self, file: File, offset: usize) {
         let mut inner = self.lock();
         if let Some(byte) = inner.files[file as usize].synced.get_mut(offset) {
@@ -91,7 +91,7 @@ impl Disk {
         }
     }
 
-    /// Cuts a file.
+    /// Truncates a file.
     pub fn cut(&self, file: File, length: usize) {
         let mut inner = self.lock();
         inner.files[file as usize].unsynced.clear();
@@ -116,7 +116,7 @@ impl Disk {
         }
     }
 
-    /// Writes a file new, as a whole, durably.
+    /// Replaces a file's contents atomically and durably.
     pub(super) fn replace(&self, file: File, bytes: Vec<u8>) {
         self.lock().files[file as usize] = Content {
             synced: bytes,

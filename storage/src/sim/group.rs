@@ -9,7 +9,7 @@ use super::codec::{CLEANED, ENTRY, NOTE, PURGE, RESET, RESTORED, Record, STRIPPE
 use crate::log::{GroupId, Kept, Liveness, Note};
 use crate::pins::Pins;
 
-/// A group.
+/// One group's entries, notes and pins.
 #[derive(Default)]
 pub struct Group {
     pub kept: Option<Kept>,
@@ -22,11 +22,11 @@ pub struct Group {
     pub pins: Pins,
 }
 
-/// A group's purged entries, and who needs them.
+/// A group's purged entries and their liveness source, captured for cleaning.
 pub struct Purged {
     pub group: GroupId,
     pub liveness: Option<Arc<dyn Liveness>>,
-    /// The newest pin of the group.
+    /// The group's newest pin number at that time.
     pub pin: u64,
     pub entries: Vec<(u64, Bytes)>,
 }

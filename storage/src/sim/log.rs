@@ -16,8 +16,8 @@ use crate::log::{
 use crate::pins::Pin;
 use crate::watermark::{self, Marks};
 
-/// The log of all groups. Its write is a step that somebody takes: [`step`](SimLog::step), or each operation itself
-/// while it is not [held](SimLog::hold).
+/// The simulated log of all groups. Each operation syncs immediately, unless syncs are [paused](SimLog::pause_syncs) and left to
+/// [`step`](SimLog::step).
 pub struct SimLog {
     disk: Disk,
     inner: Mutex<Inner>,
@@ -32,7 +32,7 @@ pub(super) struct Inner {
     read_only: Option<StorageError>,
 }
 
-/// A completion, and how far its group is on disk then.
+/// A pending completion, and its group's durable index after the sync.
 struct Waiting {
     group: GroupId,
     written: u64,
@@ -78,28 +78,28 @@ impl SimLog {
         })
     }
 
-    /// Why nothing can be written.
+    /// The reason that the log is read-only, if it is.
     pub fn read_only(&self) -> Option<StorageError> {
         self.lock().read_only.clone()
     }
 
-    /// From now on nothing is durable before [`step`](SimLog::step) is called.
+    /// Stops automatic syncs, so that nothing becomes durable until [`step`](SimLog::step) is called.
     pub fn hold(&self) {
         self.lock().is_held = true;
     }
 
-    /// The opposite of [`hold`](SimLog::hold).
+    /// Resumes automatic syncs, and syncs all pending operations.
     pub fn release(&self) {
         self.lock().is_held = false;
         self.step();
     }
 
-    /// Below this many free bytes nothing new should be appended.
+    /// Sets the free space below which the log counts as full.
     pub fn set_mark(&self, bytes: u64) {
         self.lock().mark_bytes = bytes;
     }
 
-    /// Makes everything that waits durable, and says so.
+    /// Syncs and completes all pending operations.
     pub fn step(&self) {
         let waiting = {
             let mut inner = self.lock();
@@ -128,7 +128,7 @@ impl SimLog {
         self.inner.lock()
     }
 
-    /// Takes records in, and writes them down where the group is on disk.
+    /// Applies the records that `make` returns, and journals them unless the group is in memory only.
     pub(super) fn change(
         &self,
         id: GroupId,
@@ -171,7 +171,7 @@ impl SimLog {
         };
         let written = group.next;
         if truncates {
-            // The mark must not say that more is there than will be.
+            // Lower the watermark first, so that it never exceeds the truncated log.
             group.written = group.written.min(written);
             self.write_watermark(&inner);
         }

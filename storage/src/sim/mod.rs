@@ -1,8 +1,8 @@
-//! The same store on a simulated disk, for tests and for simulations of whole clusters: no threads, no time, no files,
-//! and the same run again from the same seed.
+//! A store on a simulated disk, for tests and cluster simulations. It uses no threads, clocks or files, and is deterministic for
+//! a given seed.
 //!
-//! What is not synced is lost, torn or flipped by a [`crash`](Disk::crash). The promises of [`crate::LogStore`] and
-//! [`crate::StateStore`] hold as they do for the real store; one suite of tests runs against both.
+//! A [`crash`](Disk::crash) loses, tears or corrupts unsynced data. The contracts of [`crate::LogStore`] and
+//! [`crate::StateStore`] hold as for the real store, and one test suite runs against both.
 
 mod clean;
 mod codec;
@@ -26,7 +26,7 @@ pub struct SimStorage {
 }
 
 impl SimStorage {
-    /// Opens what is on the disk. The store before must not be used any more.
+    /// Opens the store on a disk. Any store opened on it earlier must no longer be used.
     pub fn open(disk: &Disk) -> Result<SimStorage, StorageError> {
         Ok(SimStorage {
             log: Arc::new(SimLog::open(disk)?),

@@ -1,4 +1,4 @@
-//! Rows on the simulated disk: a journal of batches.
+//! The state store on the simulated disk: a journal of batches.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -14,7 +14,7 @@ use crate::state::{Batch, Op, Rows, StateStore};
 
 type Map = BTreeMap<Vec<u8>, Bytes>;
 
-/// The rows. A batch is on disk when it is flushed; a crash brings back a prefix of the others.
+/// The simulated state store. Flushed batches survive a crash, as does a prefix of the others.
 pub struct SimState {
     disk: Disk,
     rows: Mutex<Arc<Map>>,
@@ -49,7 +49,7 @@ fn apply(rows: &mut Map, op: Op) {
     }
 }
 
-/// Each write as kind, two lengths and two strings.
+/// Encodes each write as its kind, two lengths and two byte strings.
 fn encode(ops: &[Op]) -> Vec<u8> {
     let mut out = Vec::new();
     for op in ops {

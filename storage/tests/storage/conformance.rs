@@ -1,4 +1,4 @@
-//! One suite of what a store promises, for every store there is.
+//! Runs the conformance suite against the RocksDB store and the simulated store.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstem_storage::sim::{Disk, SimStorage};
 use mainstem_storage::{Kept, Note, Options, Storage};
 
-/// A real store in a temporary folder.
+/// A RocksDB store in a temporary directory.
 struct Rocks(tempfile::TempDir);
 
 impl Rocks {
@@ -16,11 +16,11 @@ impl Rocks {
     }
 }
 
-/// Small enough that tests cross every bound.
+/// Options small enough that the tests reach every limit.
 pub fn small() -> Options {
     Options {
         segment_bytes: 64 << 10,
-        // What waits for the writer is written together, into one segment.
+        // A batch always goes into one segment, so keep it well below the segment size.
         batch_bytes: 16 << 10,
         frame_bytes: 4 << 10,
         tail_bytes: 16 << 10,

@@ -1,4 +1,4 @@
-//! What is damaged is found, said and never served.
+//! Corruption is detected, reported, and never returned as data.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -40,7 +40,7 @@ fn accept_loss(folder: &Path) -> Storage {
     storage
 }
 
-/// A store with many segments and some rows, closed.
+/// Creates and closes a store with many segments and some rows.
 fn filled() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let storage = open(folder.path()).unwrap();
@@ -72,7 +72,7 @@ fn flip(file: &Path, offset: u64) {
     file.write_all_at(&[byte[0] ^ 0x10], offset).unwrap();
 }
 
-/// Every entry that can be read is right; returns how many can not.
+/// Asserts that every readable entry is correct, and returns the number of unreadable ones.
 fn damaged_reads(storage: &Storage) -> usize {
     let mut damaged = 0;
     for (group, next) in [(A, 2000), (B, 200)] {
@@ -124,7 +124,7 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     assert!(report.to_string().contains("lost: entries"), "{report}");
     let storage = open(folder.path()).unwrap();
     assert!(damaged_reads(&storage) > 0);
-    // From when it is found on, nothing is written any more.
+    // The store becomes read-only once the corruption is found.
     assert!(matches!(
         storage.read_only(),
         Some(StorageError::Damaged { offset: 1.., .. })
@@ -142,7 +142,7 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     append(&*storage.log, A, 2010, 200);
     check(&*storage.log, A, 2000..2010, 200);
 
-    // The damaged block is still in its file: snapshots and cleaning must not stumble over it.
+    // The corrupt block is still in its file, but must not break snapshots or cleaning.
     let log = &*storage.log;
     wait(|done| log.purge(A, 2010, "p".into(), done)).unwrap();
     let left = log.live_entries(A, 0..2010, usize::MAX).unwrap().entries;
@@ -152,7 +152,7 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     needed().for_each(|index| check_kept(log, index, 200));
 }
 
-/// In the file where all entries begin: its first block, and what follows its blocks, by which they are found.
+/// Corrupts the first table file: its first data block, then its index and footer.
 #[test]
 fn a_flipped_byte_where_the_entries_begin_is_never_served() {
     let folder = filled();
@@ -183,7 +183,7 @@ fn a_flipped_byte_in_the_log_that_was_written_to_is_found() {
     check_flip_in_written(6_000);
 }
 
-/// The first thing that was written is damaged: nothing is left of any group.
+/// Corrupts the first WAL record, so that every group loses all its entries.
 #[test]
 fn a_log_of_which_nothing_is_left_is_known_to_lack_something() {
     check_flip_in_written(20);
@@ -195,9 +195,9 @@ fn check_flip_in_written(offset: u64) {
     let storage = open(folder.path()).unwrap();
     append(&*storage.log, A, 100, 200);
     append(&*storage.log, B, 10, 200);
-    // Before a log is cut, the watermark of all is written.
+    // A truncation forces a write of the watermark for all groups.
     wait(|done| storage.log.truncate(B, 9, done)).unwrap();
-    // As after a kill: what is in the files now.
+    // Copy the files of the open store, as a kill would leave them.
     copy_folder(folder.path(), copy.path());
     drop(storage);
     let wal = files(&copy.path().join("log"), |name| name.ends_with(".log"));
@@ -231,7 +231,7 @@ fn check_flip_in_written(offset: u64) {
     assert_eq!(fs::read(&wal).unwrap(), before);
     assert!(!doctor::check(copy.path(), &options()).unwrap().is_whole());
 
-    // An interrupted repair has accepted nothing.
+    // A repair that is interrupted before `close` does not accept the loss.
     drop(accept_loss(copy.path()));
     assert!(open(copy.path()).unwrap().read_only().is_some());
 
@@ -260,7 +260,7 @@ fn copy_folder(from: &Path, to: &Path) {
     }
 }
 
-/// Every file of the store, gone, cut and flipped in the middle: an error, or every read is right or an error.
+/// Deletes, truncates and corrupts each file in turn. Either opening fails, or every read returns correct data or an error.
 #[test]
 fn any_file_may_be_damaged() {
     let whole = filled();
@@ -275,7 +275,7 @@ fn any_file_may_be_damaged() {
         .map(|path| path.strip_prefix(whole.path()).unwrap().to_owned())
         .collect();
     assert!(all.len() > 15);
-    // Of the many segments, some.
+    // Test only a sample of the many table files.
     let segments = all
         .iter()
         .filter(|path| path.extension().is_some_and(|ext| ext == "sst"))

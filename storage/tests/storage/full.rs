@@ -1,4 +1,4 @@
-//! A disk that is really full: nothing acknowledged is lost, and it goes on alone when there is room again.
+//! Tests on a real full file system: no acknowledged write is lost, and the store resumes by itself when space is freed.
 
 use std::fs;
 use std::io::Write;
@@ -12,7 +12,7 @@ use mainstem_storage::{Batch, Entry, Kept, Options, Storage, StorageError};
 
 use crate::suite::{A, check, data, wait};
 
-/// A small file system in RAM, until it is dropped.
+/// A small tmpfs, unmounted on drop.
 struct Small(tempfile::TempDir);
 
 impl Small {
@@ -48,7 +48,8 @@ fn options(mark_bytes: u64) -> Options {
     }
 }
 
-/// Appends for as long as the store takes it, or, if it does not ask, until nothing is completed any more.
+/// Appends until the store reports that it is full or, without `checks_full`, until an append stalls. Returns the number of
+/// completed appends.
 fn fill(storage: &Storage, asks: bool, len: usize) -> u64 {
     let done = Arc::new(AtomicU64::new(0));
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -101,7 +102,7 @@ fn below_the_mark_nothing_is_taken_and_it_goes_on_alone() {
     fs::write(&filler, vec![1; free as usize - (48 << 20)]).unwrap();
     let acknowledged = fill(&storage, true, 20_000);
     assert!(matches!(storage.log.is_full(), Some(StorageError::Full { .. })));
-    // What its group has decided on is still written.
+    // An entry that the group has already accepted is still written.
     wait(|done| {
         let entry = Entry {
             index: acknowledged,
@@ -153,12 +154,12 @@ fn a_disk_that_somebody_else_fills_is_survived() {
     check(&*storage.log, A, 0..next + 1, 20_000);
 }
 
-/// The watermark goes down before a log is cut. Without room for it, that waits.
+/// The watermark must be lowered before a truncation, so the truncation waits if there is no space for that.
 #[test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 fn a_truncation_without_room_for_the_watermark_waits() {
     let disk = Small::mount(96);
-    // No ballast: with what that gives back it would not wait for long.
+    // Disable the ballast, whose release would end the wait.
     let options = Options {
         ballast_bytes: 0,
         ..options(0)
@@ -173,7 +174,7 @@ fn a_truncation_without_room_for_the_watermark_waits() {
         };
         wait(|done| storage.log.append(A, vec![entry], done)).unwrap();
     }
-    // As a file system does that has no place of its own for what is written over.
+    // Free the watermark's blocks, to mimic a copy-on-write file system where overwriting needs new space.
     let cut = || {
         let watermark = fs::OpenOptions::new()
             .write(true)
@@ -208,7 +209,7 @@ fn a_truncation_without_room_for_the_watermark_waits() {
     assert_eq!(storage.log.bounds(A).next, 5);
 }
 
-/// Cleaning makes rows durable before it frees anything.
+/// The cleaner flushes the state before it frees anything, so that flush must succeed on a full disk.
 #[test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 fn rows_that_find_no_room_get_the_ballast() {

@@ -1,4 +1,4 @@
-//! What a store promises, on real disks and simulated ones. One program, as each of them links RocksDB.
+//! Tests of the storage contracts on real and simulated disks. They form one binary, so that RocksDB is linked only once.
 #![allow(clippy::unwrap_used, reason = "it is a test")]
 
 mod conformance;

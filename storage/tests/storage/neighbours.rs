@@ -1,4 +1,4 @@
-//! What the store does beside its fsyncs takes little of the disk at once, and reading in order takes few looks at it.
+//! Background I/O is paced so that it does not delay fsyncs, and sequential reads use read-ahead.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use mainstem_storage::{Clock, Env, Kept, Options, Storage};
 use crate::suite::{A, Needs, append, check, clean, wait};
 
 const ENTRY_BYTES: usize = 20 << 10;
-/// Entries of a segment, about.
+/// Approximate entries per segment.
 const SEGMENT: u64 = 400;
 
-/// A second passes whenever it is asked.
+/// A clock that advances one second on every read, so that the load always appears low.
 struct Slow(AtomicU64);
 
 impl Clock for Slow {
@@ -42,7 +42,7 @@ fn open(folder: &Path) -> Storage {
     storage
 }
 
-/// The oldest first.
+/// Returns the files whose names contain `part`, oldest first.
 fn files(folder: &Path, part: &str) -> Vec<PathBuf> {
     let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
     let is_it = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().contains(part);
@@ -90,17 +90,17 @@ fn the_room_of_a_dead_segment_is_given_back_in_pieces() {
     let log = &*storage.log;
     log.set_liveness(A, Needs::new([], ENTRY_BYTES as u64));
     let length = |file: &File| file.metadata().unwrap().len();
-    // So many that the first has been flushed.
+    // Write enough segments that the first one has been flushed.
     append(log, A, 6 * SEGMENT, ENTRY_BYTES);
     let tables = files(&folder.path().join("log"), ".sst");
-    // Those of notes are small, and come and go.
+    // Skip the small, short-lived tables of the `meta` family.
     let mut tables = tables
         .into_iter()
         .filter_map(|path| Some((File::open(&path).ok()?, path)));
     let (first, path) = tables.find(|(file, _)| length(file) > 4 << 20).unwrap();
 
     wait(|done| log.purge(A, 6 * SEGMENT, "p".into(), done)).unwrap();
-    // It stays while it is on level 0, and while a later one is flushed.
+    // The file is not deleted while it is in level 0, or while a later segment is being flushed.
     let patience = Instant::now() + Duration::from_secs(60);
     while path.exists() {
         assert!(Instant::now() < patience, "it is never deleted");

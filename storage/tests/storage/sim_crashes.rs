@@ -1,4 +1,4 @@
-//! The simulated disk: crashes from a seed, and what must be there after them.
+//! Seeded crashes of the simulated disk, and the data that must survive them.
 
 use std::sync::Arc;
 
@@ -28,14 +28,15 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// What was said to be durable is there; what is there is a prefix of what was handed over.
+    /// After a crash, the log reflects all completed operations and some prefix of the pending ones.
     #[test]
     fn a_crash_keeps_what_was_durable(seed: u64, steps in steps()) {
         let disk = Disk::new(seed);
         let mut storage = SimStorage::open(&disk).unwrap();
         storage.log.open_group(A, Kept::Synced).unwrap();
         storage.log.hold();
-        // The logs that a crash may leave: that which is durable, and all after it. An entry is who wrote it.
+        // `handed` lists the logs that a crash may leave: the durable one and each later version. An entry is represented by the
+        // ID of the step that wrote it.
         let durable = Arc::new(Mutex::new(0));
         let mut handed: Vec<Vec<u32>> = vec![Vec::new()];
         for (step, writer) in steps.into_iter().zip(100..) {
@@ -110,7 +111,7 @@ proptest! {
         prop_assert_eq!(run(), run());
     }
 
-    /// Rows come back as they were after some batch that is not older than the last flush.
+    /// A crash restores the rows as of some complete batch, no older than the last flush.
     #[test]
     fn a_crash_keeps_whole_batches(seed: u64, flushed in 0u32..20, more in 0u32..20) {
         let disk = Disk::new(seed);

@@ -1,4 +1,5 @@
-//! Crashes around truncations, resets and restored entries on the real store: what is on disk at each moment is opened again.
+//! Crash tests for truncations, resets and restores on the RocksDB store. They copy the data directory at each write and reopen
+//! the copy.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -43,13 +44,13 @@ fn list(folder: &Path, into: &mut Listing) {
         match file.metadata() {
             Ok(meta) if meta.is_dir() => list(&path, into),
             Ok(meta) => drop(into.insert(path, (meta.len(), meta.modified().ok()))),
-            // It went meanwhile.
+            // The file was deleted in the meantime.
             Err(_) => (),
         }
     }
 }
 
-/// What is on disk now. Made again where RocksDB's own threads changed something meanwhile.
+/// Copies the data directory, retrying if RocksDB's background threads change it during the copy.
 fn image(folder: &Path) -> tempfile::TempDir {
     loop {
         let to = tempfile::tempdir().unwrap();
@@ -61,7 +62,7 @@ fn image(folder: &Path) -> tempfile::TempDir {
             fs::copy(path, target).is_ok()
         });
         list(folder, &mut after);
-        // It is written all the time, one slot of two.
+        // Ignore the watermark: it changes constantly, and one of its two slots is always valid.
         before.remove(&folder.join("watermark"));
         after.remove(&folder.join("watermark"));
         if is_whole && before == after {
@@ -81,19 +82,19 @@ fn files(folder: &Path) -> usize {
 #[test]
 fn files_stay_until_nothing_on_disk_names_them() {
     let folder = tempfile::tempdir().unwrap();
-    // Opening writes down what was read back, so that each group has files of its own.
+    // Opening flushes the recovered WAL, which gives each group its own files.
     for group in [A, B] {
         let storage = open(folder.path(), &WriterGate::default());
         append(&*storage.log, group, 2000, 200);
     }
     let gate = WriterGate::default();
     let storage = open(folder.path(), &gate);
-    // Dropped before the store, which waits for its writer.
+    // Rebind the gate so that it is dropped before the store, which joins its writer.
     let gate = gate;
     let log = &*storage.log;
     let mut most = files(folder.path());
     wait(|done| log.purge(B, 2000, "p".into(), done)).unwrap();
-    // Files are freed once they have left level 0.
+    // Files are deleted only once they have left level 0.
     let deadline = Instant::now() + Duration::from_secs(120);
     while log.clean(&mut || Ok(())).unwrap().segments_freed > 0 || files(folder.path()) >= most {
         most = most.max(files(folder.path()));
@@ -110,7 +111,7 @@ fn files_stay_until_nothing_on_disk_names_them() {
     check(&*crashed.log, A, 0..2000, 200);
 }
 
-/// Needs everything.
+/// Reports every entry as live.
 struct KeepAll;
 
 impl Liveness for KeepAll {
@@ -123,7 +124,7 @@ impl Liveness for KeepAll {
     }
 }
 
-/// A log as it should be: its first index, who wrote each entry, and who those that can be read below it.
+/// The expected log: its first index, the step that wrote each entry, and the same for the readable entries below `first`.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Model {
     first: u64,
@@ -136,7 +137,7 @@ fn content(writer: u64, index: u64) -> Bytes {
 }
 
 impl std::fmt::Debug for Model {
-    /// Each writer with its first index.
+    /// Shows each writing step with its first index.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (first, next) = (self.first, self.next());
         let mut from: Vec<(u64, u64)> = (first..).zip(self.writers.iter().copied()).collect();
@@ -181,7 +182,7 @@ impl Model {
     }
 }
 
-/// Numbers that follow from a seed.
+/// A deterministic xorshift generator.
 struct Random(u64);
 
 impl Random {
@@ -193,10 +194,10 @@ impl Random {
     }
 }
 
-/// A moment: the disk, how many operations were complete before, and how many were handed over after it was copied.
+/// A copy of the disk, with the number of operations completed before the copy and the number submitted by its end.
 struct Moment(tempfile::TempDir, usize, usize);
 
-/// Says that it is over, also after a failure.
+/// Sets a flag when dropped, even on a panic.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -205,8 +206,7 @@ impl Drop for Over<'_> {
     }
 }
 
-/// Hands over operations by chance, and keeps the disk at each moment before and after a write. Returns that, and the
-/// log after each operation.
+/// Runs random operations. Returns a disk image from before and after each write, and the expected log after each operation.
 fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
     let folder = tempfile::tempdir().unwrap();
     let gate = WriterGate::default();
@@ -281,7 +281,7 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
                     let entries: Vec<Entry> = indexes.clone().map(entry).collect();
                     state.below.extend(indexes.map(|index| (index, writer)));
                     log.restore(A, entries, told());
-                    // They can be read once it is complete.
+                    // Restored entries are readable only once the operation completes.
                     wait(|done| log.sync(A, done)).unwrap();
                 }
                 _ => {
@@ -293,7 +293,7 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
                 }
             }
             states.push(state);
-            // Purged entries can be read once they are written.
+            // Sync occasionally, so that both pending and written states are checked.
             if random.below(3) == 0 {
                 wait(|done| log.sync(A, done)).unwrap();
             }
@@ -320,7 +320,7 @@ fn a_crash_leaves_a_log_as_it_was_after_some_operation() {
                 "seed {seed}, moment {at}, after {complete} to {handed} operations: {found:?} is none of {:#?}",
                 &states[complete..=handed]
             );
-            // It goes on from there.
+            // The recovered log accepts new appends.
             let next = found.next();
             let entry = Entry {
                 index: next,

@@ -1,4 +1,4 @@
-//! What the broker says without being asked.
+//! Asynchronous events from an AMQP broker.
 
 use anyhow::{Context, Result};
 
@@ -13,11 +13,11 @@ pub struct Delivery {
     pub body: String,
 }
 
-/// What the broker says without being asked.
+/// A method that the broker sends asynchronously, rather than as a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Delivery(Delivery),
-    /// Publishes up to this one, or this one alone, are stored; or are not.
+    /// A publisher confirm for `tag`, or with `multiple` for all up to it: an ack if `is_stored`, otherwise a nack.
     Confirm {
         tag: u64,
         multiple: bool,
@@ -26,11 +26,11 @@ pub enum Event {
     Blocked(String),
     Unblocked,
     Cancelled,
-    /// A message that no queue took.
+    /// A mandatory message was returned as unroutable.
     Returned,
 }
 
-/// What stands in a short string at this place, and what follows it.
+/// Reads the short string at the start of `bytes`, and returns it with the remaining bytes.
 pub fn read_short(bytes: &[u8]) -> Result<(String, &[u8])> {
     let (&len, rest) = bytes.split_first().context("a text")?;
     let (text, rest) = rest.split_at_checked(len.into()).context("a whole text")?;

@@ -1,4 +1,4 @@
-//! AMQP 0-9-1: a client that shows what the broker says, on any stream.
+//! An AMQP 0-9-1 test client over any stream, which exposes the broker's methods as events.
 
 mod event;
 
@@ -15,7 +15,7 @@ pub use self::event::{Delivery, Event};
 use self::event::{read_short, read_tag};
 use crate::server::PATIENCE;
 
-/// Class and number of a method.
+/// Class ID and method ID.
 type MethodId = (u16, u16);
 
 const CLOSE: MethodId = (10, 50);
@@ -28,34 +28,34 @@ const DELIVER: MethodId = (60, 60);
 const ACK: MethodId = (60, 80);
 const NACK: MethodId = (60, 120);
 
-/// The only one that is used.
+/// The client's only channel.
 const CHANNEL: u16 = 1;
 const END: u8 = 0xce;
 const HEAD_BYTES: usize = 7;
 
-/// How a client says who it is.
+/// The SASL mechanism and its credentials.
 #[derive(Clone, Copy, Debug)]
 pub enum Login<'a> {
     Plain(&'a str, &'a str),
-    /// By its certificate.
+    /// Authentication by TLS client certificate.
     External,
 }
 
 /// A connection with one channel.
 #[derive(Debug)]
 pub struct Client<S = TcpStream> {
-    /// Sets the flag on publishes.
+    /// Whether publishes set the `mandatory` flag.
     pub mandatory: bool,
     stream: S,
     input: Vec<u8>,
-    /// What came while an answer was waited for.
+    /// Events received while waiting for a response.
     events: VecDeque<Event>,
 }
 
-/// Where a server takes AMQP.
+/// Returns the server's AMQP address.
 ///
 /// # Errors
-/// It named no such address.
+/// The server reported no AMQP listener.
 pub fn address(server: &crate::server::Server) -> Result<SocketAddr> {
     server.address("amqp")
 }
@@ -70,11 +70,11 @@ pub(crate) fn long(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend(bytes);
 }
 
-/// A table without fields.
+/// An empty field table.
 const EMPTY: [u8; 4] = [0; 4];
 
 impl Client {
-    /// Logs in as `guest`, who may do everything where there are no users.
+    /// Connects and logs in as `guest`, which has full access if no users are configured.
     ///
     /// # Errors
     /// As [`Client::login`].
@@ -85,10 +85,10 @@ impl Client {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
-    /// Says who it is, and opens the virtual host `/` and a channel.
+    /// Authenticates, and opens the virtual host `/` and a channel.
     ///
     /// # Errors
-    /// The broker refuses, in its words.
+    /// The broker refuses; the error is its reply text.
     pub async fn login(stream: S, login: Login<'_>) -> Result<Self> {
         let mut client = Self {
             mandatory: false,
@@ -98,7 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         };
         client.stream.write_all(b"AMQP\0\0\x09\x01").await?;
         client.answer((10, 10)).await?;
-        // The client knows what `connection.blocked` is.
+        // Advertise the `connection.blocked` capability.
         let mut knows = Vec::new();
         short(&mut knows, "connection.blocked");
         knows.extend(b"t\x01");
@@ -141,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(self.stream.write_all(&frame).await?)
     }
 
-    /// Asks for something on the channel. Gives the arguments of the answer.
+    /// Sends a method on the channel and returns the arguments of its response.
     pub(crate) async fn call(
         &mut self,
         method: MethodId,
@@ -163,7 +163,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// The next method, with its arguments. One that ends something is an error.
+    /// Reads the next method and its arguments. A connection or channel close becomes an error.
     async fn method(&mut self) -> Result<(MethodId, Vec<u8>)> {
         loop {
             let (kind, payload) = self.read_frame().await?;
@@ -232,7 +232,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         })
     }
 
-    /// The encoded properties of a message, and its body.
+    /// Reads a message's encoded properties and body.
     pub(crate) async fn content(&mut self) -> Result<(Vec<u8>, String)> {
         let (_, header) = self.read_frame().await?;
         let len = header.get(4..12).context("a header")?.try_into()?;
@@ -244,10 +244,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok((header[12..].to_vec(), String::from_utf8(body)?))
     }
 
-    /// What the broker says next.
+    /// Returns the next event.
     ///
     /// # Errors
-    /// It ends the channel or the connection, or says nothing.
+    /// The broker closes the channel or connection, or times out.
     pub async fn next(&mut self) -> Result<Event> {
         if let Some(event) = self.events.pop_front() {
             return Ok(event);
@@ -256,13 +256,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.event(id, &arguments).await
     }
 
-    /// What came while an answer was waited for, and was not asked for yet.
+    /// Number of buffered events that [`next`](Self::next) has not returned yet.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.events.len()
     }
 
-    /// The broker says nothing for so long.
+    /// Whether the broker sends nothing for `time`.
     ///
     /// # Errors
     /// The connection has ended.
@@ -279,10 +279,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// The next message.
+    /// Returns the next delivery.
     ///
     /// # Errors
-    /// Something else comes.
+    /// The next event is not a delivery.
     pub async fn delivery(&mut self) -> Result<Delivery> {
         match self.next().await? {
             Event::Delivery(delivery) => Ok(delivery),
@@ -290,7 +290,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// A durable queue. Gives how many messages wait in it.
+    /// Declares a durable queue and returns its message count.
     ///
     /// # Errors
     /// The broker refuses.
@@ -312,7 +312,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.call((50, 20), &bind, (50, 21)).await.map(drop)
     }
 
-    /// As [`declare`](Self::declare), with arguments. Those that are digits are numbers.
+    /// Like [`declare`](Self::declare), with arguments. Values that parse as integers are sent as integers.
     ///
     /// # Errors
     /// The broker refuses.
@@ -338,7 +338,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(u32::from_be_bytes(*count))
     }
 
-    /// Publishes are confirmed from now on.
+    /// Enables publisher confirms.
     ///
     /// # Errors
     /// The broker refuses.
@@ -346,7 +346,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.call((85, 10), b"\0", (85, 11)).await.map(drop)
     }
 
-    /// Publishes a persistent message to a queue, without waiting for anything.
+    /// Publishes a persistent message to a queue, without waiting for a confirm.
     ///
     /// # Errors
     /// The connection has ended.
@@ -354,12 +354,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.publish_by("", queue, body).await
     }
 
-    /// The same to an exchange.
+    /// Like [`publish`](Self::publish), to an exchange.
     ///
     /// # Errors
     /// The connection has ended.
     pub async fn publish_by(&mut self, exchange: &str, key: &str, body: &str) -> Result<()> {
-        // Delivery mode 2.
+        // Delivery mode 2 (persistent).
         self.publish_with(exchange, key, b"\x10\0\x02", body).await
     }
 
@@ -389,10 +389,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(())
     }
 
-    /// The same, and waits for the confirm. False: the broker does not take it.
+    /// Publishes to a queue and waits for the confirm. Returns false on a `basic.nack`.
     ///
     /// # Errors
-    /// Something else comes, or nothing.
+    /// Another event arrives, or none.
     pub async fn put(&mut self, queue: &str, body: &str) -> Result<bool> {
         self.publish(queue, body).await?;
         match self.next().await? {
@@ -401,7 +401,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Reads a queue, with so many messages at once.
+    /// Starts consuming from a queue with the given prefetch count.
     ///
     /// # Errors
     /// The broker refuses.
@@ -416,7 +416,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.call((60, 20), &consume, (60, 21)).await.map(drop)
     }
 
-    /// Acknowledges a message, or all up to it.
+    /// Acknowledges the delivery `tag`, or with `multiple` all up to it.
     ///
     /// # Errors
     /// The connection has ended.
@@ -425,7 +425,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.say(CHANNEL, ACK, &ack).await
     }
 
-    /// Acknowledgements count from the next [`commit`](Client::commit) on.
+    /// Sends `tx.select`: from now on, acknowledgements take effect at the next [`commit`](Client::commit).
     ///
     /// # Errors
     /// The broker refuses.
@@ -434,7 +434,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// # Errors
-    /// It is not known whether anything of it took effect.
+    /// The outcome of the transaction is unknown.
     pub async fn commit(&mut self) -> Result<()> {
         self.call((90, 20), b"", (90, 21)).await.map(drop)
     }

@@ -1,4 +1,4 @@
-//! Clusters whose nodes are told of each other in other ways than all of all.
+//! Clusters with other discovery settings than the default full list of loopback routes.
 
 use anyhow::{Context as _, Result};
 
@@ -8,11 +8,11 @@ use super::{Cluster, routes};
 use crate::binaries;
 
 impl Cluster {
-    /// Starts so many nodes that listen for each other on all addresses, and are told of each other by this host. Returns when
-    /// all are ready for streams.
+    /// Starts `count` nodes whose cluster listeners bind 0.0.0.0 and whose routes use `host`. Waits until all are ready for
+    /// streams.
     ///
     /// # Errors
-    /// One did not start or is not ready within [`PATIENCE`](crate::server::PATIENCE); the message has all logs.
+    /// A node fails to start or is not ready within [`WAIT_TIMEOUT`](crate::server::WAIT_TIMEOUT); the error includes all logs.
     pub async fn start_anywhere(count: usize, host: &str) -> Result<Self> {
         let ports = free_ports(count)?;
         let routes = ports.iter().map(|port| route(host, *port)).collect();
@@ -23,11 +23,11 @@ impl Cluster {
         cluster.become_ready().await
     }
 
-    /// Starts a node that has an address for others and is told of none, and then others, up to so many, that are told of this one
-    /// alone. They may not have found each other yet.
+    /// Starts a seed node with no routes, then `count - 1` nodes whose only route is the seed. They may not have discovered each
+    /// other on return.
     ///
     /// # Errors
-    /// One did not start; the message has its log.
+    /// A node fails to start; the error includes its log.
     pub fn start_from_one(count: usize, config: &str) -> Result<Self> {
         let ports = free_ports(1)?;
         let mut cluster = Self::of(&binaries::broker()?, Vec::new(), "", config);
@@ -38,10 +38,10 @@ impl Cluster {
         }
         Ok(cluster)
     }
-    /// As [`Cluster::add`], with these lines in the `cluster` block of the new node alone.
+    /// Like [`Cluster::add`], with `block` as the extra lines in the new node's `cluster` block.
     ///
     /// # Errors
-    /// It did not start; the message has its log.
+    /// The node fails to start; the error includes its log.
     pub fn add_inside(&mut self, block: &str) -> Result<usize> {
         let number = self.nodes.len();
         let port = *free_ports(1)?.first().context("a port")?;

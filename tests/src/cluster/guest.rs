@@ -1,4 +1,4 @@
-//! Nodes of a cluster that have no streams themselves.
+//! Client-only nodes: cluster members that store no streams.
 
 use anyhow::Result;
 
@@ -8,10 +8,11 @@ use super::ports::free_ports;
 use crate::server::{Launch, Server};
 
 impl Cluster {
-    /// Starts a node without JetStream, which is none of the numbered ones. It listens for clients when this returns.
+    /// Starts a node without JetStream, and returns it once it accepts clients. The caller owns it; it has no index in the
+    /// cluster.
     ///
     /// # Errors
-    /// It did not start; the message has its log.
+    /// The node fails to start; the error includes its log.
     pub fn guest(&self) -> Result<Server> {
         let port = free_ports(1)?[0];
         let config = node_config(self.len(), port, &self.routes, &self.block, &self.config);

@@ -15,10 +15,10 @@ use crate::operator::until;
 use crate::server::Launch;
 
 impl Cluster {
-    /// As [`Cluster::run`], with a proxy in front of each cluster port. Needs a multi-threaded runtime.
+    /// Like [`Cluster::run`], with a proxy in front of each cluster port. Needs a multi-threaded runtime.
     ///
     /// # Errors
-    /// The start or the test fails.
+    /// Startup or the test fails.
     pub async fn run_on_links(test: impl AsyncFnOnce(&Self, &[Arc<Link>]) -> Result<()>) -> Result<()> {
         let ports = free_ports(3)?;
         let links = ports
@@ -37,10 +37,10 @@ impl Cluster {
             .map_err(|error| cluster.explain(error))
     }
 
-    /// As [`Cluster::run`], with a file system of `mib` MiB for each node.
+    /// Like [`Cluster::run`], with a file system of `mib` MiB for each node.
     ///
     /// # Errors
-    /// Mounting, the start or the test fails.
+    /// Mounting, startup or the test fails.
     pub async fn run_on_disks(
         mib: u64,
         test: impl AsyncFnOnce(&mut Self, &[Mount]) -> Result<()>,
@@ -62,10 +62,10 @@ impl Cluster {
             .map_err(|error| cluster.explain(error))
     }
 
-    /// Waits until a stream has a leader and two current followers. Returns their numbers, the leader first.
+    /// Waits until a stream has a leader and two current followers. Returns their node indexes, leader first.
     ///
     /// # Errors
-    /// It never has.
+    /// The wait times out.
     pub async fn await_replicas(&self, stream: &str) -> Result<[usize; 3]> {
         until("three replicas are current", async || {
             let mut api = Api::open(self.node(0)).await?;
@@ -80,10 +80,11 @@ impl Cluster {
         .await
     }
 
-    /// The same, once the preferred node leads. A new group transfers leadership to it, and then leadership stays there.
+    /// Like [`Cluster::await_replicas`], but also waits for the preferred node to lead. A new group transfers leadership to that
+    /// node, where it then stays.
     ///
     /// # Errors
-    /// That never happens.
+    /// The wait times out.
     pub async fn await_settled(&self, stream: &str) -> Result<[usize; 3]> {
         let mut by_id = Vec::new();
         for node in 0..3 {

@@ -1,4 +1,4 @@
-//! Clusters of broker processes: started with routes to each other, killed, paused and started again.
+//! Clusters of broker processes that tests can start, kill, pause and restart.
 
 mod addresses;
 mod guest;
@@ -22,58 +22,58 @@ use crate::jetstream::Api;
 use crate::server::{PATIENCE, Server, Signal};
 use crate::watch::{self, ASK_INTERVAL};
 
-/// How long a request is waited for until it is made again.
+/// Time to wait for a response before retrying the request.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// How many nodes of a cluster may be missing for it to work.
+/// Returns how many of `count` nodes may be down without losing the quorum.
 fn may_miss(count: usize) -> usize {
     count.saturating_sub(1) / 2
 }
 
-/// A cluster of brokers, each with JetStream and a folder of its own. Dropping it kills them; if a test failed, their
-/// logs are printed.
+/// A cluster of brokers, each with JetStream and its own directory. Dropping it kills them, and prints their logs if the test
+/// panicked.
 #[derive(Debug)]
 pub struct Cluster {
-    /// What new nodes run.
+    /// Binary that new nodes run.
     program: PathBuf,
     nodes: Vec<Node>,
-    /// URLs that nodes are told where others are.
+    /// Route URLs written to each new node's configuration.
     routes: Vec<String>,
-    /// Lines of the `cluster` block of each configuration file, and lines behind it.
+    /// Extra lines for the `cluster` block of each configuration file. `config` holds the extra top-level lines.
     block: String,
     config: String,
 }
 
 impl Cluster {
-    /// Starts so many nodes, with nats-server's monitoring, and returns when all are ready for streams.
+    /// Starts `count` nodes with monitoring enabled, and waits until all are ready for streams.
     ///
     /// # Errors
-    /// One did not start or is not ready within [`PATIENCE`]; the message has all logs.
+    /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
     pub async fn start(count: usize) -> Result<Self> {
         Self::start_with(count, "").await
     }
 
-    /// As [`Cluster::start`], with these lines in each configuration file.
+    /// Like [`Cluster::start`], appending `config` to each configuration file.
     ///
     /// # Errors
-    /// One did not start or is not ready within [`PATIENCE`]; the message has all logs.
+    /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
     pub async fn start_with(count: usize, config: &str) -> Result<Self> {
         Self::spawn(count, "", config)?.become_ready().await
     }
 
-    /// As [`Cluster::start_with`], of nodes that run this binary.
+    /// Like [`Cluster::start_with`], running the binary `program`.
     ///
     /// # Errors
-    /// One did not start or is not ready within [`PATIENCE`]; the message has all logs.
+    /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
     pub async fn start_of(program: &Path, count: usize, config: &str) -> Result<Self> {
         let cluster = Self::spawn_of(program, "", &vec![config; count])?;
         cluster.become_ready().await
     }
 
-    /// As [`Cluster::start`], with these lines in the `cluster` block of each configuration file.
+    /// Like [`Cluster::start`], adding `block` to the `cluster` block of each configuration file.
     ///
     /// # Errors
-    /// One did not start or is not ready within [`PATIENCE`]; the message has all logs.
+    /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
     pub async fn start_inside(count: usize, block: &str) -> Result<Self> {
         Self::spawn(count, block, "")?.become_ready().await
     }
@@ -89,8 +89,8 @@ impl Cluster {
         }
     }
 
-    /// Returns when so many nodes vote about the names of streams that the others can do without one. Nodes that begin a cluster
-    /// get their votes one after the other.
+    /// Waits until the metadata group has its full number of voters, so that it tolerates a node failure. A new cluster promotes
+    /// its voters one at a time.
     async fn await_votes(&self) -> Result<()> {
         let wanted = match self.len() {
             0..3 => 1,
@@ -104,19 +104,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts so many nodes, with these lines in the `cluster` block of each configuration file, and behind it. Each
-    /// listens for clients when it returns; they may not have found each other yet.
+    /// Starts `count` nodes, adding `block` to each `cluster` block and appending `config` to each file. On return all accept
+    /// clients, but they may not have discovered each other yet.
     ///
     /// # Errors
-    /// One did not start; the message has its log.
+    /// A node fails to start; the error includes its log.
     pub fn spawn(count: usize, block: &str, config: &str) -> Result<Self> {
         Self::spawn_each(block, &vec![config; count])
     }
 
-    /// The same for each of these configurations. Nodes that are [added](Cluster::add) later have the first one.
+    /// Like [`Cluster::spawn`], with one node per entry of `configs`. Nodes [added](Cluster::add) later use the first entry.
     ///
     /// # Errors
-    /// One did not start; the message has its log.
+    /// A node fails to start; the error includes its log.
     pub fn spawn_each(block: &str, configs: &[impl AsRef<str>]) -> Result<Self> {
         Self::spawn_of(&binaries::broker()?, block, configs)
     }
@@ -141,10 +141,10 @@ impl Cluster {
         }
     }
 
-    /// Starts one more node, which asks the first ones to take it in. It listens for clients when this returns.
+    /// Starts another node, which joins through the initial nodes, and returns its index once it accepts clients.
     ///
     /// # Errors
-    /// It did not start; the message has its log.
+    /// The node fails to start; the error includes its log.
     pub fn add(&mut self) -> Result<usize> {
         let port = *free_ports(1)?.first().context("a port")?;
         let config = self.config.clone();
@@ -159,19 +159,19 @@ impl Cluster {
         Ok(number)
     }
 
-    /// Starts one node that is alone: what a cluster can grow from.
+    /// Starts a standalone node that [`Cluster::grow`] can later turn into a cluster member.
     ///
     /// # Errors
-    /// It does not start.
+    /// The node fails to start.
     pub fn alone() -> Result<Server> {
         start_node(&binaries::broker()?, &alone_config(0))
     }
 
-    /// Stops nodes that were alone, and starts them again with so many empty ones as make a cluster of `count`. Returns when all
-    /// listen for clients.
+    /// Restarts standalone nodes as cluster members, and adds empty nodes until there are `count`. Returns once all accept
+    /// clients.
     ///
     /// # Errors
-    /// One does not end, or not start; the message has its log.
+    /// A node fails to stop or start; the error includes its log.
     pub fn grow(alone: Vec<Server>, count: usize) -> Result<Self> {
         let ports = free_ports(count)?;
         let mut cluster = Self::of(&binaries::broker()?, routes(&ports), "", "");
@@ -190,23 +190,23 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Runs a test on so many nodes. What it fails with gets the logs of all nodes.
+    /// Runs `test` on a new cluster of `count` nodes.
     ///
     /// # Errors
-    /// What the test fails with, or the start.
+    /// Startup or the test fails; a test error includes the logs of all nodes.
     pub async fn run(count: usize, test: impl AsyncFnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let mut cluster = Self::start(count).await?;
         let result = test(&mut cluster).await;
         result.map_err(|error| cluster.explain(error))
     }
 
-    /// Adds the whole logs of all nodes to an error.
+    /// Attaches the full logs of all nodes to an error.
     #[must_use]
     pub fn explain(&self, error: Error) -> Error {
         error.context(format!("it failed; the nodes wrote:\n{}", self.logs()))
     }
 
-    /// What all nodes have written, also before they were started again.
+    /// Returns the logs of all nodes, including output from before restarts.
     #[must_use]
     pub fn logs(&self) -> String {
         let log = |(number, node): (usize, &Node)| {
@@ -215,7 +215,7 @@ impl Cluster {
         self.nodes.iter().enumerate().map(log).collect()
     }
 
-    /// Nodes, running or not.
+    /// Returns the number of nodes, including stopped ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.nodes.len()
@@ -226,49 +226,49 @@ impl Cluster {
         self.nodes.is_empty()
     }
 
-    /// A node; the first is 0.
+    /// Returns the node with this zero-based index.
     #[must_use]
     pub fn node(&self, number: usize) -> &Server {
         &self.nodes[number].server
     }
 
-    /// Where other nodes connect to a node.
+    /// Returns the address on which a node accepts its peers.
     #[must_use]
     pub fn peer_address(&self, number: usize) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.nodes[number].peer_port).into()
     }
 
-    /// Where clients connect to, of each node. It stays the same.
+    /// Returns each node's NATS client URL, which is stable across restarts.
     ///
     /// # Errors
-    /// A node named no address.
+    /// A node reported no address.
     pub fn urls(&self) -> Result<Vec<String>> {
         let url = |node: &Node| Ok(format!("nats://{}", node.server.nats_address()?));
         self.nodes.iter().map(url).collect()
     }
 
-    /// Kills a node (`kill -9`), and waits until it has ended.
+    /// Kills a node with SIGKILL and waits for it to exit.
     ///
     /// # Errors
-    /// It is gone already, or does not end.
+    /// The node is already down, or does not exit.
     pub fn kill(&mut self, number: usize) -> Result<()> {
         self.end(number, Signal::KILL)
     }
 
-    /// Ends a node by this signal, and waits until it has.
+    /// Sends `signal` to a node and waits for it to exit.
     ///
     /// # Errors
-    /// It is gone already, or does not end within [`PATIENCE`].
+    /// The node is already down, or does not exit within [`WAIT_TIMEOUT`].
     pub fn end(&mut self, number: usize, signal: Signal) -> Result<()> {
         ensure!(self.nodes[number].is_up, "n{number} is down already");
         self.node(number).signal(signal)?;
         self.await_exit(number)
     }
 
-    /// Waits until a node has ended by itself.
+    /// Waits for a node to exit, without signalling it.
     ///
     /// # Errors
-    /// It does not end within [`PATIENCE`].
+    /// The node does not exit within [`WAIT_TIMEOUT`].
     pub fn await_exit(&mut self, number: usize) -> Result<()> {
         let node = &mut self.nodes[number];
         node.server
@@ -278,11 +278,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node again that was ended, in the same folder and at the same cluster port. It listens for clients when
-    /// this returns.
+    /// Starts a stopped node with the same directory and cluster port. Returns once it accepts clients.
     ///
     /// # Errors
-    /// It runs, or does not start; the message has its log.
+    /// The node is still running, or fails to start; the error includes its log.
     pub fn start_again(&mut self, number: usize) -> Result<()> {
         let node = &mut self.nodes[number];
         ensure!(!node.is_up, "n{number} is running");
@@ -293,46 +292,46 @@ impl Cluster {
         node.server.await_ready()
     }
 
-    /// Ends a node as an operator does, and starts this binary in its folder. It listens for clients when this returns.
+    /// Stops a node with SIGTERM and starts `program` in its directory. Returns once it accepts clients.
     ///
     /// # Errors
-    /// It does not end or start.
+    /// The node fails to stop or start.
     pub fn exchange(&mut self, number: usize, program: &Path) -> Result<()> {
         self.end(number, Signal::TERM)?;
         self.nodes[number].server.set_program(program);
         self.start_again(number)
     }
 
-    /// Kills a node, starts it again, and returns when it is ready for streams.
+    /// Kills and restarts a node, and waits until it is ready for streams.
     ///
     /// # Errors
-    /// It does not end, start or get ready.
+    /// The node fails to exit, start or become ready.
     pub async fn restart(&mut self, number: usize) -> Result<()> {
         self.kill(number)?;
         self.start_again(number)?;
         self.await_node(number).await
     }
 
-    /// Stops a node where it is (`SIGSTOP`): its sockets stay open, and nobody answers.
+    /// Freezes a node with SIGSTOP: its sockets stay open, but it does not respond.
     ///
     /// # Errors
-    /// It is gone.
+    /// The process has exited.
     pub fn pause(&self, number: usize) -> Result<()> {
         self.node(number).signal(Signal::STOP)
     }
 
-    /// Lets a node go on that was paused.
+    /// Resumes a paused node.
     ///
     /// # Errors
-    /// It is gone.
+    /// The process has exited.
     pub fn resume(&self, number: usize) -> Result<()> {
         self.node(number).signal(Signal::CONT)
     }
 
-    /// Returns when every node that runs is ready for streams.
+    /// Waits until every running node is ready for streams.
     ///
     /// # Errors
-    /// Too few run, or one is not ready within [`PATIENCE`].
+    /// Fewer than a quorum are running, or a node is not ready within [`WAIT_TIMEOUT`].
     pub async fn await_ready(&mut self) -> Result<()> {
         let down = self.nodes.iter().filter(|node| !node.is_up).count();
         ensure!(down <= may_miss(self.len()), "{down} nodes are down");
@@ -344,11 +343,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns when a node is ready for streams: it answers for an account. Nothing announces it, so it is asked again and
-    /// again.
+    /// Polls a node until `$JS.API.INFO` succeeds, which means that it is ready for streams.
     ///
     /// # Errors
-    /// It is not ready within [`PATIENCE`]; the message has its last answer.
+    /// The node is not ready within [`WAIT_TIMEOUT`]; the error includes its last response.
     pub async fn await_node(&self, number: usize) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -366,12 +364,11 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Creates a stream through a node. A cluster that has just begun may have too few nodes for its replicas, or no
-    /// leader, or another one in a moment: while it says so (10005, 503), or does not know what became of the request and says
-    /// nothing, it is asked again, as clients do.
+    /// Creates a stream through a node, retrying as clients do on errors 10005 and 503 and on a missing response (unknown
+    /// outcome). A new cluster may still have too few nodes for the replicas, have no leader, or be changing leaders.
     ///
     /// # Errors
-    /// The node refuses for another reason, or is still unavailable after [`PATIENCE`].
+    /// The node refuses for another reason, or is still unavailable after [`WAIT_TIMEOUT`].
     pub async fn create_stream(&self, number: usize, name: &str, config: Value) -> Result<Value> {
         let deadline = Instant::now() + PATIENCE;
         let mut api = Api::open(self.node(number)).await?;

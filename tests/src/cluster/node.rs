@@ -1,4 +1,4 @@
-//! One node of a cluster: its process, and the configuration that it is started with.
+//! One node of a cluster: its process and its configuration file.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::server::{Launch, Server};
 pub(super) struct Node {
     pub(super) server: Server,
     pub(super) peer_port: u16,
-    /// What it wrote before it was started last.
+    /// Log output from before the latest restart.
     pub(super) earlier_logs: String,
     pub(super) is_up: bool,
 }
@@ -27,7 +27,7 @@ impl Node {
     }
 }
 
-/// Starts a node at a port of its own, where clients find it also when it is started again.
+/// Starts a node on a fixed client port, so that its address survives restarts.
 pub(super) fn start_node(program: &Path, config: &str) -> Result<Server> {
     let port = free_ports(1)?[0].to_string();
     Launch::jetstream(program, config)?.args(["-p", &port]).start()
@@ -37,12 +37,12 @@ pub(super) fn alone_config(number: usize) -> String {
     format!("server_name: n{number}\nhttp: \"127.0.0.1:-1\"\n")
 }
 
-/// URL of a node for the others.
+/// Returns the route URL for a node's cluster port.
 pub(super) fn route(host: &str, port: u16) -> String {
     format!("nats://{host}:{port}")
 }
 
-/// The configuration file of a node: where it listens for the others, and where these are.
+/// Renders a node's configuration file, with its cluster listener and its routes to the other nodes.
 pub(super) fn node_config(number: usize, port: u16, routes: &[String], block: &str, lines: &str) -> String {
     let (alone, routes) = (alone_config(number), routes.join(", "));
     format!(

@@ -1,4 +1,4 @@
-//! Ports that a node finds free again when it is started again.
+//! Allocates ports that stay free while a node restarts.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -9,15 +9,14 @@ use anyhow::{Result, bail, ensure};
 use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
-/// Ports that nodes listen on for each other: below those that the system gives to outgoing connections, so that a
-/// node that is started again finds its port free.
+/// Range to allocate from. It lies below the ephemeral range, so no outgoing connection takes a stopped node's port.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
-/// Ports that were given out: a node may not listen yet, or be down and come back.
+/// Ports already allocated. A bind probe is not enough, because the owning node may be starting or stopped.
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// Binds, and does not listen. A process that another thread starts just now keeps the socket for a moment, and only one that
-/// listens would be in the way then.
+/// Tests a port by binding without listening. A child forked by another thread briefly inherits the socket, and would block the
+/// port if the socket were listening.
 fn probe(port: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -25,10 +24,10 @@ fn probe(port: u16) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Ports that nobody listens on, others than before.
+/// Returns `count` free ports that this process has not allocated before.
 ///
 /// # Errors
-/// There are not so many.
+/// Too few ports are free.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     let mut given = GIVEN.lock();
     let (mut ports, mut tries) = (Vec::new(), 0);
@@ -44,10 +43,10 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     Ok(ports)
 }
 
-/// A port so that nobody listens on those that are these distances above it.
+/// Returns a base port such that `base + offset` is free for each of `offsets`.
 ///
 /// # Errors
-/// There is none.
+/// No such port was found.
 pub fn free_base(distances: &[u16]) -> Result<u16> {
     for _ in 0..1000 {
         let base = free_ports(1)?[0];

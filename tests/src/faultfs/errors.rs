@@ -1,4 +1,4 @@
-//! Disks that answer with errors: `faultfs/errors.c` is loaded into the process, and does what an order says.
+//! Injects I/O errors: `faultfs/errors.c` is preloaded into the process and fails the calls that a rule file selects.
 
 use std::path::{Path, PathBuf};
 
@@ -9,21 +9,21 @@ use tempfile::TempDir;
 use super::library;
 use crate::binaries;
 
-/// What files of a process answer, until it is dropped.
+/// Controls I/O error injection for a broker process. Dropping it removes the rule file.
 #[derive(Debug)]
 pub struct Errors(TempDir);
 
 impl Errors {
     /// # Errors
-    /// No temporary folder could be made.
+    /// The temporary directory cannot be created.
     pub fn new() -> Result<Self> {
         Ok(Self(TempDir::with_prefix("mainstem-errors-")?))
     }
 
-    /// The broker under test, as a program that does as it is ordered.
+    /// Writes a wrapper script that runs the broker under test with error injection, and returns its path.
     ///
     /// # Errors
-    /// There is no C compiler, or it fails.
+    /// The C compiler is missing or fails.
     pub fn program(&self) -> Result<PathBuf> {
         let program = self.0.path().join("mainstem");
         let (library, broker) = (library("errors")?, binaries::broker()?);
@@ -43,11 +43,11 @@ impl Errors {
         Ok(program)
     }
 
-    /// From now on these deeds fail on files with `part` in their path: `r` reads, `w` writes, `s` syncs, `m` makes files,
-    /// `o` opens them.
+    /// Makes `operations` fail with `error` on files whose path contains `part`: `r` read, `w` write, `s` sync, `m` create, `o`
+    /// open.
     ///
     /// # Errors
-    /// The process can not be made to see it.
+    /// The rule file cannot be written.
     pub fn order(&self, deeds: &str, error: Errno, part: &Path) -> Result<()> {
         let new = self.file().with_extension("new");
         std::fs::write(
@@ -57,10 +57,10 @@ impl Errors {
         Ok(std::fs::rename(new, self.file())?)
     }
 
-    /// All is well again.
+    /// Stops injecting errors.
     ///
     /// # Errors
-    /// There was no order.
+    /// No injection is active.
     pub fn end(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.file())?)
     }

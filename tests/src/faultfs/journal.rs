@@ -1,10 +1,10 @@
-//! The undo log as `faultfs.c` writes it.
+//! Parser for the undo log that `faultfs.c` writes.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-/// What was done, with what undoes it.
+/// A file system operation, with the data needed to undo it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Deed {
     Write {
@@ -13,7 +13,7 @@ pub enum Deed {
         old_size: u64,
         old: Vec<u8>,
     },
-    /// `cut` stood from the new end on.
+    /// `removed` holds the bytes that followed the new end of the file.
     Truncate {
         inode: u64,
         size: u64,
@@ -51,7 +51,7 @@ pub struct Record {
     pub deed: Deed,
 }
 
-/// All records. The last one may be cut: then what it was to undo was not done.
+/// Reads all records. A truncated last record is ignored, because its operation never ran.
 pub fn read(file: &Path) -> Result<Vec<Record>> {
     let bytes = match std::fs::read(file) {
         Ok(bytes) => bytes,

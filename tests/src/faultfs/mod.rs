@@ -1,7 +1,7 @@
-//! Power failures for a process that is killed: what it wrote and did not sync is lost, whole or in part.
+//! Simulates power failures: all or part of a killed process's unsynced writes are lost.
 //!
-//! `faultfs/faultfs.c` is loaded into the process and keeps an undo log. After the process was killed, [`Power::fail`]
-//! takes back what a power failure may have taken.
+//! `faultfs/faultfs.c` is preloaded into the process and keeps an undo log. After the process is killed, [`Power::fail`] rolls
+//! back the changes that a real power failure could have lost.
 
 mod errors;
 mod journal;
@@ -18,20 +18,20 @@ use crate::random::Random;
 pub use errors::Errors;
 pub use undo::{Loss, Lost};
 
-/// The power of one process's folder. The undo log lies beside the folder.
+/// Power-failure simulator for one process's directory. The undo log is stored outside that directory.
 #[derive(Debug)]
 pub struct Power {
     watched: PathBuf,
     journal: PathBuf,
-    /// While this file is there, the disk says that it has synced, and has not.
+    /// Marker file. While it exists, fsync reports success without making anything durable.
     lie: PathBuf,
 }
 
 impl Power {
-    /// Watches `folder`, which is made if it is not there. `beside` is a folder of the same file system.
+    /// Watches `dir`, creating it if needed. `journal_parent` holds the undo log and must be on the same file system.
     ///
     /// # Errors
-    /// The folders could not be made.
+    /// The directories cannot be created.
     pub fn new(folder: &Path, beside: &Path) -> Result<Power> {
         let journal = beside.join("faultfs");
         std::fs::create_dir_all(folder)?;
@@ -43,10 +43,10 @@ impl Power {
         })
     }
 
-    /// What the process needs in its environment.
+    /// Returns the environment variables that enable the undo log in the process.
     ///
     /// # Errors
-    /// There is no C compiler, or it fails.
+    /// The C compiler is missing or fails.
     pub fn environment(&self) -> Result<[(&'static str, PathBuf); 4]> {
         Ok([
             ("LD_PRELOAD", library("faultfs")?),
@@ -56,18 +56,18 @@ impl Power {
         ])
     }
 
-    /// From now on nothing is synced, whatever the process is told.
+    /// Makes every later fsync report success without making anything durable.
     ///
     /// # Errors
-    /// The process can not be made to see it.
+    /// The marker file cannot be written.
     pub fn lie(&self) -> Result<()> {
         Ok(std::fs::write(&self.lie, "")?)
     }
 
-    /// Takes back what was not synced, as `loss` says. The process must be gone. Watching starts anew.
+    /// Rolls back unsynced changes according to `loss`, then resets the undo log. The process must have exited.
     ///
     /// # Errors
-    /// The undo log can not be read, or a file not be changed.
+    /// The undo log cannot be read, or a file cannot be modified.
     pub fn fail(&self, loss: Loss, random: &mut Random) -> Result<Lost> {
         let records = journal::read(&self.journal.join("journal"))?;
         let lost = undo::undo(&self.journal, &records, loss, random)?;
@@ -75,10 +75,10 @@ impl Power {
         Ok(lost)
     }
 
-    /// Keeps everything: the process alone was killed.
+    /// Discards the undo log and keeps all writes, as after a process crash without a power failure.
     ///
     /// # Errors
-    /// The undo log can not be removed.
+    /// The undo log cannot be removed.
     pub fn forget(&self) -> Result<()> {
         std::fs::remove_dir_all(&self.journal)?;
         std::fs::create_dir_all(&self.journal)?;
@@ -86,10 +86,10 @@ impl Power {
     }
 }
 
-/// A library of `faultfs/`, compiled once a test process.
+/// Returns the path of the shared library built from `faultfs/<name>.c`, compiling it once per test process.
 ///
 /// # Errors
-/// It can not be compiled.
+/// Compilation fails.
 pub fn library(name: &'static str) -> Result<PathBuf> {
     static BUILT: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
     let mut built = BUILT.lock();

@@ -1,4 +1,4 @@
-//! Taking back what was not synced.
+//! Rolls back unsynced file data and directory changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File, OpenOptions};
@@ -10,29 +10,30 @@ use anyhow::{Context, Result};
 use super::journal::{Deed, Record};
 use crate::random::Random;
 
-/// A disk writes a sector whole or not at all.
+/// Sector size in bytes. A sector is written atomically.
 const SECTOR: u64 = 512;
 
-/// How much of what was not synced is lost.
+/// Extent of data loss in a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// All of it.
+    /// All unsynced changes are lost.
     Everything,
-    /// Of each file nothing, everything, or some sectors; of names, what came after some point.
+    /// Each file keeps none, all or a random subset of its unsynced sectors. A random suffix of the unsynced directory changes
+    /// is lost.
     Some,
 }
 
-/// What was lost.
+/// Counts of the changes that were rolled back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Files with data that was not synced, and how many of its bytes were lost.
+    /// Number of files that lost data. `bytes` is their total loss.
     pub files: u64,
     pub bytes: u64,
-    /// Names that were made, changed or removed without a sync of their folder.
+    /// Creations, renames and removals rolled back because their directory was not synced.
     pub names: u64,
 }
 
-/// Takes back what the records say. `links` holds a link to each file by its number.
+/// Rolls back the unsynced operations in `records`. The directory `links` holds a hard link to each file, named by inode.
 pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -> Result<Lost> {
     let synced = Synced::of(records);
     let mut lost = Lost::default();
@@ -47,7 +48,7 @@ pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -
     let names = unsynced_names(records, &synced);
     let kept = match loss {
         Loss::Everything => 0,
-        // Names are journalled by the file system: what is kept is a beginning.
+        // File systems journal directory changes in order, so the surviving ones form a prefix.
         Loss::Some => random.within(0..names.len() as u64 + 1) as usize,
     };
     for deed in names[kept..].iter().rev() {
@@ -57,7 +58,7 @@ pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -
     Ok(lost)
 }
 
-/// Up to which record each file and each folder is durable.
+/// Number of the last durable record for each file and directory.
 struct Synced<'a> {
     files: HashMap<u64, u64>,
     folders: HashMap<&'a Path, u64>,
@@ -117,7 +118,7 @@ fn unsynced_names<'a>(records: &'a [Record], synced: &Synced) -> Vec<&'a Deed> {
         .collect()
 }
 
-/// Returns how many bytes are not what the process wrote.
+/// Rolls back one file's unsynced data, and returns the number of bytes lost (in whole sectors).
 fn undo_data(file: &File, deeds: &[&Deed], loss: Loss, random: &mut Random) -> Result<u64> {
     let written_size = file.metadata()?.len();
     let sectors = touched(deeds, written_size);
@@ -143,13 +144,13 @@ fn undo_data(file: &File, deeds: &[&Deed], loss: Loss, random: &mut Random) -> R
         file.write_all_at(bytes, sector * SECTOR)?;
     }
     if loss == Loss::Some && random.chance(50) {
-        // The size may be written before the data: then zeros stand for what is missing.
+        // The new size can reach the disk before the data, in which case the missing data reads as zeros.
         file.set_len(written_size)?;
     }
     Ok((sectors.len() - keep.len()) as u64 * SECTOR)
 }
 
-/// The sectors that are not as they were when the file was last synced.
+/// Returns the sectors modified since the file was last synced.
 fn touched(deeds: &[&Deed], written_size: u64) -> BTreeSet<u64> {
     let mut sectors = BTreeSet::new();
     for deed in deeds {
@@ -166,7 +167,7 @@ fn touched(deeds: &[&Deed], written_size: u64) -> BTreeSet<u64> {
         sectors.extend(from / SECTOR..to.div_ceil(SECTOR).max(from / SECTOR));
         if matches!(deed, Deed::Write { offset, old_size, old, .. } if offset + old.len() as u64 >= *old_size)
         {
-            // It made the file longer: all from there to the end is new.
+            // The write extended the file, so everything from there to the end is new.
             sectors.extend(from / SECTOR..written_size.div_ceil(SECTOR));
         }
     }
@@ -211,7 +212,7 @@ fn restore(file: &File, deed: &Deed) -> Result<()> {
 
 fn undo_name(links: &Path, deed: &Deed) -> Result<()> {
     let link = |inode: u64| -> PathBuf { links.join(format!("f.{inode}")) };
-    // A name that is not there any more was removed by a deed that was kept, or never made: the kill came first.
+    // A missing path was either removed by a surviving operation, or never created because the process was killed first.
     match deed {
         Deed::Create { path } => ignore_missing(fs::remove_file(path)),
         Deed::MakeFolder { path } => ignore_missing(fs::remove_dir_all(path)),

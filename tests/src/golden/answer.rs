@@ -1,19 +1,19 @@
-//! Deliveries of JetStream in a transcript, without what differs from run to run.
+//! Masks the parts of JetStream messages that differ between runs, for use in transcripts.
 //!
-//! JSON is written with its fields in alphabetical order. Times become `<time>` or `<ns>`, generated names `<id>`, the
-//! server's id `<server>` and version `<2.14.x>`, the details of bad JSON `<detail>`, and sizes `<size>`, because they follow from those.
+//! JSON fields are sorted alphabetically. Times become `<time>` or `<ns>`, generated names `<id>`, the server ID `<server>`, its
+//! version `<2.14.x>`, and details of JSON errors `<detail>`. Sizes depend on those values, so they become `<size>`.
 
 use serde_json::Value;
 
 use super::escape::escape;
 
-/// Nanoseconds since 1970 that are taken for a time: from 2020 on.
+/// Smallest number treated as a timestamp: 2020-01-01 in Unix nanoseconds.
 const FIRST_NS: u64 = 1_577_836_800_000_000_000;
 
-/// What follows are the words of the server's JSON library.
+/// Prefix of an error whose remaining text depends on the server's JSON library.
 const BAD_JSON: &str = "invalid JSON: ";
 
-/// A MSG or HMSG as it stands in a transcript; `None` if it is neither.
+/// Renders a MSG or HMSG as a masked transcript line; `None` for any other message.
 #[must_use]
 pub fn describe(bytes: &[u8]) -> Option<String> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
@@ -53,7 +53,7 @@ pub fn describe(bytes: &[u8]) -> Option<String> {
 fn mask(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            // Copying starts in the background, so what a creation or an update shows of it is a matter of timing.
+            // Mirroring and sourcing start in the background, so their state in a create or update response depends on timing.
             let is_change = fields
                 .get("type")
                 .and_then(Value::as_str)
@@ -98,7 +98,7 @@ fn mask(value: &mut Value) {
     }
 }
 
-/// The largest numbers stand for "no limit".
+/// Returns whether the number is so large that it means "unlimited".
 fn is_limit(number: &serde_json::Number) -> bool {
     number.as_u64().is_none_or(|number| number >= u64::MAX / 4)
 }
@@ -111,7 +111,7 @@ fn placeholder(text: &str) -> Option<&'static str> {
     let bytes = text.as_bytes();
     let is_time = bytes.len() >= 20 && bytes[4] == b'-' && bytes[10] == b'T' && bytes.ends_with(b"Z");
     match text {
-        // The time of what never happened.
+        // Go's zero time, meaning "never", is the same in every run.
         "0001-01-01T00:00:00Z" => None,
         _ if is_time => Some("<time>"),
         _ if text.starts_with("2.14.") => Some("<2.14.x>"),
@@ -132,7 +132,7 @@ fn mask_tokens(text: &str, separator: char) -> String {
     tokens.join(&separator.to_string())
 }
 
-/// Header values of a block that is escaped already.
+/// Masks the values in an already escaped header block.
 fn mask_headers(block: &str) -> String {
     let lines: Vec<String> = block
         .split("\\r\\n")

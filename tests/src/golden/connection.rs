@@ -10,25 +10,25 @@ use anyhow::{Context, Result};
 use super::escape::{Piece, Template};
 use super::{item, nkey};
 
-/// How long the server may keep silent where something has to come.
+/// Read and write timeout of the socket.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How bytes are cut into writes.
+/// Strategy for splitting a step's bytes into writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
     /// All bytes of a step in one write.
     Whole,
-    /// A write for each byte, so that the server meets every split of every command.
+    /// One write per byte, to exercise every split point of every command.
     Bytes,
 }
 
-/// What came next.
+/// Outcome of reading the next message.
 #[derive(Debug)]
 pub enum Incoming {
     Message(Vec<u8>),
-    /// The server closed the connection, having sent these bytes of an unfinished message.
+    /// The server closed the connection. Holds the bytes of any incomplete message.
     End(Vec<u8>),
-    /// Nothing, for too long.
+    /// The read timed out. Holds the bytes of any incomplete message.
     Silence(Vec<u8>),
 }
 
@@ -38,15 +38,15 @@ pub struct Connection {
     buffer: Vec<u8>,
     cut: Cut,
     nonce: String,
-    /// The INFO that the server greeted with, as it stands in transcripts.
+    /// The server's initial INFO, in transcript form.
     pub greeting: String,
 }
 
 impl Connection {
-    /// Connects and reads the greeting.
+    /// Connects and reads the initial INFO.
     ///
     /// # Errors
-    /// Nobody listens, or the first message is not an INFO.
+    /// The connection fails, or the first message is not an INFO.
     pub fn open(address: SocketAddr, cut: Cut) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
@@ -73,10 +73,10 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Sends all; a server that has closed in the meantime is no error, reading shows it.
+    /// Sends the template's bytes. Write errors are ignored, because the next read reveals a closed connection.
     ///
     /// # Errors
-    /// A signature is wanted of what is no nkey seed.
+    /// The template asks for a signature with an invalid nkey seed.
     pub fn send(&mut self, template: &Template) -> Result<()> {
         let mut bytes = Vec::new();
         for piece in &template.0 {
@@ -106,7 +106,7 @@ impl Connection {
     }
 
     /// # Errors
-    /// The socket failed in another way than being closed.
+    /// Any socket error other than a close or a timeout.
     pub fn receive(&mut self) -> Result<Incoming> {
         let mut chunk = [0; 16 * 1024];
         loop {
@@ -117,7 +117,7 @@ impl Connection {
                 Ok(0) => return Ok(Incoming::End(std::mem::take(&mut self.buffer))),
                 Ok(length) => self.buffer.extend_from_slice(&chunk[..length]),
                 Err(error) => match error.kind() {
-                    // Closing with unread input resets the connection: the same to a client.
+                    // A server that closes with unread input causes a reset. Treat it as a normal close.
                     ErrorKind::ConnectionReset => return Ok(Incoming::End(std::mem::take(&mut self.buffer))),
                     ErrorKind::WouldBlock | ErrorKind::TimedOut => {
                         return Ok(Incoming::Silence(std::mem::take(&mut self.buffer)));

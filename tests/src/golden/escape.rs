@@ -1,11 +1,11 @@
-//! Bytes as readable text, and back.
+//! Escapes bytes as readable text, and parses that text.
 
 use anyhow::{Context, Result, bail};
 
-/// Runs at least this long are written as `\{a*64}`.
+/// Minimum number of repeated bytes that is written as `\{a*64}`.
 const SHORTEST_RUN: usize = 64;
 
-/// What a scenario sends: bytes, some of which are known only once connected.
+/// Bytes that a scenario sends. Nonce signatures are filled in after connecting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Template(pub Vec<Piece>);
 
@@ -17,10 +17,10 @@ pub enum Piece {
 }
 
 impl Template {
-    /// Reads the notation of the module [`super`].
+    /// Parses the escape notation described in [`super`].
     ///
     /// # Errors
-    /// An unknown or unfinished escape.
+    /// An escape is unknown or incomplete.
     pub fn parse(text: &str) -> Result<Self> {
         let mut pieces = Vec::new();
         let mut bytes = Vec::new();
@@ -60,7 +60,7 @@ impl Template {
     }
 }
 
-/// Bytes in the notation of [`Template::parse`], in one line of printable ASCII.
+/// Escapes bytes as one line of printable ASCII, in the notation of [`Template::parse`].
 #[must_use]
 pub fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());

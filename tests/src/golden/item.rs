@@ -1,4 +1,4 @@
-//! One message of the server: finding its end, and writing it down without what varies.
+//! Finds the end of a server message, and renders it for a transcript with variable fields masked.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,10 @@ use serde_json::Value;
 
 use super::escape::escape;
 
-/// Fields of INFO that tell which build or key a server has, not how it behaves.
+/// INFO fields omitted from transcripts, because they identify the server's build or key rather than its behavior.
 const LEFT_OUT: [&str; 4] = ["go", "git_commit", "xkey", "api_lvl"];
 
-/// The length of the message at the start of `bytes`: a line, with its payload after MSG and HMSG.
-/// `None` while it is not all there.
+/// Returns the length of the first message in `bytes`, including the payload of a MSG or HMSG. `None` if it is incomplete.
 #[must_use]
 pub fn length(bytes: &[u8]) -> Option<usize> {
     let line = bytes.iter().position(|byte| *byte == b'\n')? + 1;
@@ -24,13 +23,13 @@ pub fn length(bytes: &[u8]) -> Option<usize> {
     (bytes.len() >= whole).then_some(whole)
 }
 
-/// The INFO that these bytes are, if they are one.
+/// Parses the fields of an INFO message; `None` for any other message.
 #[must_use]
 pub fn info(bytes: &[u8]) -> Option<BTreeMap<String, Value>> {
     serde_json::from_slice(bytes.strip_prefix(b"INFO ")?).ok()
 }
 
-/// How the message stands in a transcript. `port` is the one that we are connected to.
+/// Renders a message as a transcript line. `port` is the server's port, which is masked.
 #[must_use]
 pub fn describe(bytes: &[u8], port: u16) -> String {
     match info(bytes) {
@@ -51,7 +50,7 @@ fn describe_info(fields: BTreeMap<String, Value>, port: u16) -> String {
     format!("INFO {}", serde_json::json!(shown))
 }
 
-/// The word for a value that differs from server to server, if it has the right form.
+/// Returns the placeholder for a server-specific INFO field, provided that its value has the expected form.
 fn placeholder(name: &str, value: &Value, port: u16) -> Option<&'static str> {
     let text = value.as_str().unwrap_or_default();
     match name {

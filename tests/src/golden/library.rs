@@ -1,4 +1,4 @@
-//! The folder of transcripts and profiles.
+//! Loads the directory of transcripts and server profiles.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use super::script::{self, Scenario};
 use crate::server::{Launch, Server};
 
-/// Scenarios that run at the same time. Most wait for a timer or for a process to start.
+/// Number of scenarios run concurrently. Most of their time is spent waiting for a timer or for a process to start.
 const WORKERS: usize = 8;
 
 #[derive(Debug)]
@@ -28,13 +28,13 @@ pub struct File {
 }
 
 impl Library {
-    /// The transcripts of this repository.
+    /// Returns the directory of this repository's transcripts.
     #[must_use]
     pub fn folder() -> PathBuf {
         crate::package_folder().join("golden")
     }
 
-    /// Reads `*.txt` of the folder, keeping the scenarios whose `file name: scenario name` contains `filter`.
+    /// Reads the `*.txt` files in `dir`, keeping the scenarios whose `file name: scenario name` contains `filter`.
     ///
     /// # Errors
     /// A file cannot be read or parsed, or a name is used twice.
@@ -69,11 +69,7 @@ impl Library {
         })
     }
 
-    /// A server of that program with the scenario's profile.
-    ///
-    /// # Errors
-    /// There is no such profile, or the server did not start.
-    /// Forgets the scenarios whose name `unwanted` picks.
+    /// Removes the scenarios whose name matches `unwanted`.
     pub fn leave_out(&mut self, unwanted: impl Fn(&str) -> bool) {
         for file in &mut self.files {
             file.scenarios.retain(|scenario| !unwanted(&scenario.name));
@@ -90,7 +86,7 @@ impl Library {
         Launch::nats_server(program, &config)?.start()
     }
 
-    /// What `job` makes of each scenario, several at a time, in the order of the files.
+    /// Runs `job` on all scenarios concurrently. Returns the results sorted by file and scenario name.
     pub fn map<T: Send>(&self, job: impl Fn(&File, &Scenario) -> T + Sync) -> Vec<(&File, &Scenario, T)> {
         let all: Vec<_> = self
             .files
@@ -128,7 +124,7 @@ impl File {
         })
     }
 
-    /// The file's name without its folder and extension.
+    /// Returns the file name without directory and extension.
     #[must_use]
     pub fn name(&self) -> String {
         self.path

@@ -4,13 +4,13 @@ use anyhow::{Context, Result, anyhow, ensure};
 use aws_lc_rs::signature::Ed25519KeyPair;
 use data_encoding::{BASE32_NOPAD, BASE64URL_NOPAD};
 
-/// A decoded seed: two bytes of prefix, the 32 bytes of the Ed25519 seed, two of CRC-16.
+/// Length of a decoded seed: a 2-byte prefix, the 32-byte Ed25519 seed, and a CRC-16.
 const SEED_LENGTH: usize = 36;
 
-/// The signature of `nonce` by `seed` (`SU...`), in unpadded base64url.
+/// Signs `nonce` with `seed` (`SU...`), and returns the signature in unpadded base64url.
 ///
 /// # Errors
-/// The seed is not one.
+/// The seed is invalid.
 pub fn sign(seed: &str, nonce: &str) -> Result<String> {
     let raw = BASE32_NOPAD
         .decode(seed.as_bytes())

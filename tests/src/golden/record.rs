@@ -1,4 +1,4 @@
-//! Filling in what the real server says.
+//! Records nats-server's responses into the transcript files.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,13 +10,13 @@ use super::library::Library;
 use super::run::{SILENCE, run};
 use super::script::{self, Scenario};
 
-/// What a scenario read, by the line of the step: the connection and its messages.
+/// Maps each step's line number to its connection name and the messages that it read.
 type Recording = BTreeMap<usize, (String, Vec<String>)>;
 
-/// Runs all scenarios against `program` and writes what it says into their files.
+/// Runs all scenarios against `program` and writes its responses into their files.
 ///
 /// # Errors
-/// A scenario could not be run, or waited for what never came; no file is written then.
+/// A scenario fails to run or a read times out. No file is written in that case.
 pub fn record(library: &Library, program: &Path) -> Result<()> {
     let mut files: BTreeMap<&Path, Recording> = BTreeMap::new();
     let mut errors = String::new();

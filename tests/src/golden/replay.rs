@@ -1,4 +1,4 @@
-//! Comparing what a server says with the transcripts.
+//! Replays transcripts against a server and compares its responses.
 
 use std::fmt;
 use std::path::Path;
@@ -10,18 +10,18 @@ use super::library::Library;
 use super::run::run;
 use super::script::{Scenario, Step};
 
-/// How many lines of a server's log follow a mismatch.
+/// Number of trailing server log lines printed after a mismatch.
 const LOG_LINES: usize = 12;
 
-/// The result of a replay; shown, it has every mismatch as a diff.
+/// Result of a replay. `Display` prints every mismatch as a diff.
 #[derive(Debug, Default)]
 pub struct Report {
     pub scenarios: usize,
-    /// Of them, equal when each step is one write.
+    /// Scenarios that match when each step is one write.
     pub whole: usize,
-    /// Of them, equal when each byte is one write.
+    /// Scenarios that match when each byte is one write.
     pub bytewise: usize,
-    /// Of them, not replayed one byte at a time.
+    /// Scenarios that were not replayed byte by byte.
     pub varying: usize,
     mismatches: Vec<String>,
 }
@@ -51,16 +51,16 @@ impl fmt::Display for Report {
     }
 }
 
-/// Which server is compared.
+/// Kind of server that the transcripts are replayed against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// Ours: it has to answer the same however the bytes are cut.
+    /// This broker, which must respond the same however the input is split.
     Broker,
-    /// The one that was recorded: where its answer varies with the cuts, only the whole is compared.
+    /// The recorded nats-server. Scenarios marked `varies` are not replayed byte by byte.
     Reference,
 }
 
-/// Runs all scenarios against `program`, whole and one byte at a time.
+/// Runs all scenarios against `program`, once with one write per step and once byte by byte.
 pub fn replay(library: &Library, program: &Path, subject: Subject) -> Report {
     let mut report = Report::default();
     let skips = |scenario: &Scenario| scenario.varies && subject == Subject::Reference;
@@ -89,7 +89,7 @@ pub fn replay(library: &Library, program: &Path, subject: Subject) -> Report {
     report
 }
 
-/// The error is the mismatch.
+/// Replays one scenario, returning any mismatch as the error.
 fn replay_one(library: &Library, program: &Path, scenario: &Scenario, cut: Cut) -> Result<()> {
     let server = library.start_server(program, scenario)?;
     let mut mismatch = None;
@@ -110,7 +110,7 @@ fn replay_one(library: &Library, program: &Path, scenario: &Scenario, cut: Cut) 
     Err(anyhow::anyhow!("{fault}  log {tail}"))
 }
 
-/// The step with what was expected (`-`), what came (`+`), and what both have.
+/// Formats a diff for a step: the common prefix, then the expected (`-`) and received (`+`) messages.
 fn difference(step: &Step, read: &[String]) -> String {
     let Step {
         line,

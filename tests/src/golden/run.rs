@@ -1,4 +1,4 @@
-//! One scenario against one server: the same code records and replays.
+//! Runs one scenario against one server, for both recording and replay.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -10,16 +10,16 @@ use super::escape::escape;
 use super::script::{Action, Scenario, Step};
 use super::{answer, item};
 
-/// Stands in a transcript where the server should have said something, or closed, and did not.
+/// Transcript marker for a read that timed out.
 pub const SILENCE: &str = "(nothing more came)";
 
-/// Stands in a transcript where the server closed.
+/// Transcript marker for a connection closed by the server.
 pub const CLOSED: &str = "(closed)";
 
-/// Runs the steps in their order and hands what each one read to `see`, which tells whether to go on.
+/// Runs the steps in order, passing the messages that each one read to `on_step`. Stops when it returns `false`.
 ///
 /// # Errors
-/// No connection could be made, or a step names one that is not open.
+/// Connecting fails, or a step uses a connection that is not open.
 pub fn run(
     scenario: &Scenario,
     address: SocketAddr,
@@ -78,7 +78,7 @@ impl Run {
         self.connections.get_mut(&step.connection).context("is not open")
     }
 
-    /// Reads until `enough`, or until the server closes or falls silent, which is noted last.
+    /// Reads messages until `enough` returns true. A close or a timeout ends the read and appends its marker.
     fn read(&mut self, step: &Step, enough: impl Fn(&[String]) -> bool) -> Result<Vec<String>> {
         let (port, skips_pings, masks_answers) = (self.address.port(), self.skips_pings, self.masks_answers);
         let connection = self.connection(step)?;

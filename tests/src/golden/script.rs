@@ -1,4 +1,4 @@
-//! The text form of scenarios (its grammar stands at [`super`]).
+//! Parses and rewrites scenario files. [`super`] describes the grammar.
 
 use std::collections::BTreeMap;
 
@@ -9,26 +9,26 @@ use super::escape::Template;
 #[derive(Clone, Debug, Default)]
 pub struct Scenario {
     pub name: String,
-    /// Name of the profile that its server runs with.
+    /// Name of the configuration profile that the server runs with.
     pub profile: String,
-    /// nats-server answers differently when the same bytes come in several reads. What it answers to one
-    /// write a step is the reference for both.
+    /// Set if nats-server responds differently when the input arrives in several reads. Its response to one write per step is
+    /// then the reference for both replay modes.
     pub varies: bool,
-    /// The server's PINGs are part of the transcript. Elsewhere they are skipped: on a slow machine one
-    /// may come at any point.
+    /// Includes the server's PINGs in the transcript. By default they are skipped, because on a slow machine one can arrive at
+    /// any point.
     pub shows_pings: bool,
-    /// Deliveries are shown without what varies, as [`super::answer`] has it.
+    /// Masks the variable parts of deliveries; see [`super::masking`].
     pub masks_answers: bool,
     pub steps: Vec<Step>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// The step's line in its file, counted from 0.
+    /// Zero-based line number of the step in its file.
     pub line: usize,
     pub connection: String,
     pub action: Action,
-    /// The transcript of what was read, one message a string.
+    /// Messages that the step should read, in transcript form.
     pub expected: Vec<String>,
 }
 
@@ -36,11 +36,11 @@ pub struct Step {
 pub enum Action {
     Open,
     Send(Template),
-    /// Close our side.
+    /// Close the client side.
     Close,
-    /// Show the INFO that came first.
+    /// Show the server's initial INFO.
     Info,
-    /// Send PING and read until so many PONGs came.
+    /// Send PING and read until `pongs` PONGs have arrived.
     Ping {
         pongs: usize,
     },
@@ -74,10 +74,10 @@ impl Action {
     }
 }
 
-/// All scenarios of a file.
+/// Parses all scenarios of a file.
 ///
 /// # Errors
-/// A line that is none of the grammar, or a scenario that ends with a connection nobody looked at.
+/// A line violates the grammar, or a connection's last step is an open or a send.
 pub fn parse(text: &str) -> Result<Vec<Scenario>> {
     let mut scenarios: Vec<Scenario> = Vec::new();
     for (number, line) in text.lines().enumerate() {
@@ -140,7 +140,8 @@ fn parse_header(key: &str, value: &str, scenario: &mut Scenario) -> Result<()> {
     Ok(())
 }
 
-/// What is sent last must be answered for: else a wrong answer would go unseen.
+/// Requires a profile, and rejects a connection whose last step is an open or a send, because a wrong response would go
+/// unnoticed.
 fn check(scenario: &Scenario) -> Result<()> {
     ensure!(!scenario.profile.is_empty(), "has no `server:`");
     let mut last = BTreeMap::new();
@@ -154,7 +155,7 @@ fn check(scenario: &Scenario) -> Result<()> {
     Ok(())
 }
 
-/// The file's text with the transcripts of all steps replaced; `read` has them by the step's line.
+/// Returns `text` with every step's expected messages replaced by those in `read`, which is keyed by the step's line number.
 #[must_use]
 pub fn rewrite(text: &str, read: &BTreeMap<usize, (String, Vec<String>)>) -> String {
     let mut written = String::with_capacity(text.len());

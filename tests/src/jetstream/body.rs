@@ -1,4 +1,4 @@
-//! The bytes of requests.
+//! Builds JetStream request bodies and publish frames.
 
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ pub fn consumer_config(stream: &str, name: &str, mut config: Value) -> Value {
     json!({"stream_name": stream, "config": config})
 }
 
-/// The bytes of a PUB or HPUB with a reply subject.
+/// Encodes a PUB, or an HPUB if there are headers, with a reply subject.
 #[must_use]
 pub fn publication(subject: &str, reply: &str, headers: &[(&str, &str)], payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(payload.len() + 128);

@@ -1,4 +1,4 @@
-//! What a message of JetStream says.
+//! Accessors for the status, headers and delivery metadata of JetStream messages.
 
 use anyhow::{Context, Result};
 
@@ -29,17 +29,17 @@ impl Message {
         lines.find(|(key, _)| *key == name).map(|(_, value)| value)
     }
 
-    /// The payload, for a person.
+    /// Returns the payload as text, replacing invalid UTF-8.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.payload).into_owned()
     }
 
-    /// A delivery's part of its `$JS.ACK` reply subject: stream, consumer, deliveries, stream sequence, consumer
-    /// sequence, time, pending.
+    /// Parses a numeric token of the `$JS.ACK` reply subject. `part` indexes: stream, consumer, delivery count, stream sequence,
+    /// consumer sequence, timestamp, pending count.
     ///
     /// # Errors
-    /// This is no delivery of a consumer.
+    /// The message is not a consumer delivery.
     pub fn delivery(&self, part: usize) -> Result<u64> {
         let mut parts = self.reply.split('.').skip(2);
         let part = parts
@@ -48,22 +48,22 @@ impl Message {
         Ok(part.parse()?)
     }
 
-    /// How often the message was delivered.
+    /// Returns the message's delivery count.
     ///
     /// # Errors
-    /// This is no delivery of a consumer.
+    /// The message is not a consumer delivery.
     pub fn deliveries(&self) -> Result<u64> {
         self.delivery(2)
     }
 }
 
-/// The payloads, for a person.
+/// Returns the payloads as text.
 #[must_use]
 pub fn texts(messages: &[Message]) -> Vec<String> {
     messages.iter().map(Message::text).collect()
 }
 
-/// The numbers as the payloads of [`super::Api::fill`].
+/// Formats numbers like the payloads that [`super::Api::fill`] publishes.
 #[must_use]
 pub fn numbers(range: impl IntoIterator<Item = u64>) -> Vec<String> {
     range.into_iter().map(|number| number.to_string()).collect()

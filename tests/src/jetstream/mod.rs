@@ -1,4 +1,4 @@
-//! A JetStream client that shows what the broker answers, without a library between.
+//! A minimal JetStream client that exposes the broker's raw responses.
 
 mod body;
 mod message;
@@ -20,25 +20,25 @@ use crate::wire::{Frame, Message, PATIENCE, Wire};
 pub use body::{consumer_config, publication, stream_config};
 pub use message::{numbers, texts};
 
-/// The subscription that answers come to.
+/// Subscription ID of the response inbox.
 const ANSWERS: &str = "1";
 
-/// Connections so far: each has inboxes of its own.
+/// Counts connections, to give each a unique inbox prefix.
 static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
 
-/// The broker under test with JetStream and this configuration.
+/// Starts the broker under test with JetStream and `config`.
 ///
 /// # Errors
-/// There is no binary, or it does not start.
+/// The binary is missing or fails to start.
 pub fn start(config: &str) -> Result<Server> {
     Launch::jetstream(&binaries::broker()?, config)?.start()
 }
 
-/// One connection. Messages of other subscriptions than the one that is waited for are kept for later.
+/// A JetStream API connection. While it waits for one message, it buffers the others for later reads.
 #[derive(Debug)]
 pub struct Api {
     wire: Wire<TcpStream>,
-    /// Its inboxes begin with this.
+    /// Prefix of this connection's inbox subjects.
     inbox: String,
     last_request: u64,
     last_sid: u64,
@@ -52,7 +52,7 @@ impl Api {
         Self::login(server, "").await
     }
 
-    /// Logs in with these fields of CONNECT.
+    /// Connects with `fields` added to CONNECT.
     ///
     /// # Errors
     /// The server refuses the connection.
@@ -75,10 +75,10 @@ impl Api {
         })
     }
 
-    /// A connection to a broker with a stream `s` in memory that holds so many messages of 1 KiB on `s.a`.
+    /// Connects and creates the memory stream `s`, filled with `count` messages of 1 KiB on `s.a`.
     ///
     /// # Errors
-    /// The broker refuses, or does not store them.
+    /// The broker refuses a request or does not store the messages.
     pub async fn filled(server: &Server, count: u64) -> Result<Self> {
         let mut api = Self::open(server).await?;
         api.stream("s", json!({"storage": "memory"})).await?;
@@ -90,10 +90,10 @@ impl Api {
         Ok(api)
     }
 
-    /// Sends a message and returns its answer.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
-    /// None came, or the server complains.
+    /// The wait times out, or the server sends `-ERR`.
     pub async fn request(
         &mut self,
         subject: &str,
@@ -106,10 +106,10 @@ impl Api {
             .with_context(|| format!("no answer from {subject}"))
     }
 
-    /// Sends a message without waiting; its answer comes to the subject that is returned.
+    /// Sends a request without waiting, and returns its reply subject.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn ask(&mut self, subject: &str, headers: &[(&str, &str)], payload: &[u8]) -> Result<String> {
         self.last_request += 1;
         let reply = format!("{}.answer.{}", self.inbox, self.last_request);
@@ -119,8 +119,10 @@ impl Api {
         Ok(reply)
     }
 
+    /// Waits for the response on the subject `reply`.
+    ///
     /// # Errors
-    /// It does not come, or the server complains.
+    /// The wait times out, or the server sends `-ERR`.
     pub async fn answer(&mut self, reply: &str) -> Result<Message> {
         self.take(
             |message| message.sid == ANSWERS && message.subject == reply,
@@ -130,10 +132,10 @@ impl Api {
         .context("nothing came")
     }
 
-    /// Calls `$JS.API.<api>`; a body of `null` is no body.
+    /// Calls `$JS.API.<api>`. A `null` body is sent as an empty payload.
     ///
     /// # Errors
-    /// There is no answer, or it is not JSON.
+    /// The response is missing or is not JSON.
     pub async fn call(&mut self, api: &str, body: &Value) -> Result<Value> {
         let body = if body.is_null() {
             String::new()
@@ -147,20 +149,20 @@ impl Api {
         Ok(serde_json::from_slice(&answer.payload)?)
     }
 
-    /// As [`Api::call`], for what must succeed.
+    /// Like [`Api::call`], but requires success.
     ///
     /// # Errors
-    /// The broker refuses.
+    /// The broker refuses the request.
     pub async fn done(&mut self, api: &str, body: &Value) -> Result<Value> {
         let answer = self.call(api, body).await?;
         ensure!(answer["error"].is_null(), "{api} {body}: {}", answer["error"]);
         Ok(answer)
     }
 
-    /// As [`Api::call`], for what must be refused with this `err_code`. Returns the error.
+    /// Like [`Api::call`], but requires a refusal with `err_code`. Returns the error object.
     ///
     /// # Errors
-    /// It is not refused, or with another.
+    /// The request succeeds or fails with another code.
     pub async fn refused(&mut self, err_code: u64, api: &str, body: &Value) -> Result<Value> {
         let answer = self.call(api, body).await?;
         ensure!(
@@ -179,7 +181,7 @@ impl Api {
         self.done(&format!("STREAM.CREATE.{name}"), &body).await
     }
 
-    /// Creates a consumer of this name.
+    /// Creates the consumer `name` on `stream`.
     ///
     /// # Errors
     /// The broker refuses.
@@ -203,10 +205,10 @@ impl Api {
             .await
     }
 
-    /// Asks again and again until the stream's state `holds`, and returns it.
+    /// Polls the stream's state until `holds` returns true, and returns that state.
     ///
     /// # Errors
-    /// It does not hold in time.
+    /// The wait times out.
     pub async fn until_state(&mut self, stream: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -219,10 +221,10 @@ impl Api {
         }
     }
 
-    /// Publishes, and returns what the stream answers.
+    /// Publishes a message and returns the PubAck, which may contain an error.
     ///
     /// # Errors
-    /// No stream answers.
+    /// No stream responds.
     pub async fn put(
         &mut self,
         subject: &str,
@@ -234,19 +236,19 @@ impl Api {
         Ok(serde_json::from_slice(&answer.payload)?)
     }
 
-    /// Publishes what must be stored, and returns its sequence.
+    /// Publishes a message that must be stored, and returns its sequence number.
     ///
     /// # Errors
-    /// The stream refuses it.
+    /// The stream refuses the message.
     pub async fn stored(&mut self, subject: &str, payload: impl AsRef<[u8]>) -> Result<u64> {
         let ack = self.put(subject, &[], payload).await?;
         ack["seq"].as_u64().with_context(|| ack.to_string())
     }
 
-    /// Publishes the numbers from 1 on, all in flight, and waits until all are acknowledged.
+    /// Publishes the payloads `1` to `count` without waiting in between, then waits for all PubAcks.
     ///
     /// # Errors
-    /// One is not.
+    /// A message is not acknowledged.
     pub async fn fill(&mut self, subject: &str, count: usize) -> Result<()> {
         let mut replies = Vec::with_capacity(count);
         for number in 1..=count {
@@ -260,10 +262,10 @@ impl Api {
         Ok(())
     }
 
-    /// Subscribes, and returns the subscription's id.
+    /// Subscribes and returns the subscription ID.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn subscribe(&mut self, subject: &str) -> Result<String> {
         self.last_sid += 1;
         let sid = self.last_sid.to_string();
@@ -273,15 +275,15 @@ impl Api {
     }
 
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn unsubscribe(&mut self, sid: &str) -> Result<()> {
         self.wire.send(format!("UNSUB {sid}\r\n")).await
     }
 
-    /// Asks a pull consumer for messages; they come to the subscription that is returned.
+    /// Sends a pull request, and returns the ID of the subscription that receives its messages.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn pull(&mut self, stream: &str, consumer: &str, request: Value) -> Result<String> {
         let inbox = format!("{}.pull.{}", self.inbox, self.last_sid + 1);
         let sid = self.subscribe(&inbox).await?;
@@ -291,11 +293,10 @@ impl Api {
         Ok(sid)
     }
 
-    /// Asks for messages, and returns all that come until the request has ended, with the status that ended it (200:
-    /// all messages came).
+    /// Sends a pull request and collects its messages. Also returns the status that ended it, or 200 if the full batch arrived.
     ///
     /// # Errors
-    /// Neither comes.
+    /// Neither a message nor a status arrives in time.
     pub async fn fetch(
         &mut self,
         stream: &str,
@@ -320,10 +321,10 @@ impl Api {
         Ok((messages, 200))
     }
 
-    /// The payloads of the next messages of a consumer, each acknowledged and confirmed.
+    /// Fetches `count` messages, acknowledges each and waits for the confirmation, and returns their payloads.
     ///
     /// # Errors
-    /// Fewer come.
+    /// Fewer messages arrive.
     pub async fn consume(&mut self, stream: &str, consumer: &str, count: u64) -> Result<Vec<String>> {
         let request = json!({"batch": count, "expires": 10_000_000_000_u64});
         let (messages, status) = self.fetch(stream, consumer, request).await?;
@@ -337,40 +338,40 @@ impl Api {
     /// Publishes without a reply subject.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn send(&mut self, subject: &str, payload: impl AsRef<[u8]>) -> Result<()> {
         self.wire.publish(subject, payload).await
     }
 
-    /// Sends these bytes as they are.
+    /// Writes raw bytes to the connection.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn send_raw(&mut self, bytes: &[u8]) -> Result<()> {
         self.wire.send(bytes).await
     }
 
-    /// The next message of a subscription.
+    /// Waits for the next message of a subscription.
     ///
     /// # Errors
-    /// None comes, or the server complains.
+    /// The wait times out, or the server sends `-ERR`.
     pub async fn next(&mut self, sid: &str) -> Result<Message> {
         let next = self.next_within(sid, PATIENCE).await?;
         next.context("nothing came")
     }
 
-    /// The next message of a subscription, if one comes in time.
+    /// Waits for the next message of a subscription; `None` if `limit` elapses first.
     ///
     /// # Errors
-    /// The server complains, or closes.
+    /// The server sends `-ERR` or closes the connection.
     pub async fn next_within(&mut self, sid: &str, limit: Duration) -> Result<Option<Message>> {
         self.take(|message| message.sid == sid, limit).await
     }
 
-    /// Returns when the server has handled what was sent before.
+    /// Waits until the server has processed everything sent so far.
     ///
     /// # Errors
-    /// The server complains, or closes.
+    /// The server sends `-ERR` or closes the connection.
     pub async fn round_trip(&mut self) -> Result<()> {
         let came = self.wire.round_trip().await?;
         self.kept.extend(came);

@@ -1,4 +1,4 @@
-//! The broker under test, as MQTT clients find it.
+//! Starts the broker under test, or mosquitto as a reference, with MQTT listeners.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -10,36 +10,37 @@ use crate::cluster::free_base;
 use crate::server::{Launch, Server, Signal};
 use crate::watch;
 
-/// Names another broker to run the tests against, which shows whether these are right. The only one is `mosquitto`.
+/// Environment variable that runs the tests against a reference broker, to validate the tests themselves. Only `mosquitto` is
+/// supported.
 const PEER_VARIABLE: &str = "MQTT_PEER";
 
 /// A broker with an MQTT port, and one for MQTT over WebSocket.
 #[derive(Debug)]
 pub struct Broker {
     pub server: Server,
-    /// The first port of a peer, which names none; that for WebSocket is behind it.
+    /// MQTT port of the reference broker, which writes no ports file. Its WebSocket port is the next one.
     peer_port: Option<u16>,
 }
 
-/// Where a server of ours takes MQTT.
+/// Returns a Mainstem server's MQTT address.
 ///
 /// # Errors
-/// It named no such address.
+/// The server reported no MQTT listener.
 pub fn address(server: &Server) -> Result<SocketAddr> {
     server.address("mqtt")
 }
 
 impl Broker {
     /// # Errors
-    /// There is no binary, or it does not start.
+    /// The binary is missing or fails to start.
     pub fn start() -> Result<Self> {
         Self::start_with("")
     }
 
-    /// With these lines in its YAML file, which a peer does not read.
+    /// Starts the broker with `yaml` as its configuration. The reference broker ignores `yaml`.
     ///
     /// # Errors
-    /// There is no binary, or it does not start.
+    /// The binary is missing or fails to start.
     pub fn start_with(yaml: &str) -> Result<Self> {
         match std::env::var(PEER_VARIABLE).as_deref() {
             Err(_) => {}
@@ -75,7 +76,7 @@ impl Broker {
     }
 
     /// # Errors
-    /// It named no such address.
+    /// The server reported no MQTT listener.
     pub fn address(&self) -> Result<SocketAddr> {
         match self.peer_port {
             Some(port) => Ok((Ipv4Addr::LOCALHOST, port).into()),
@@ -84,7 +85,7 @@ impl Broker {
     }
 
     /// # Errors
-    /// It named no such address.
+    /// The server reported no MQTT WebSocket listener.
     pub fn websocket_url(&self) -> Result<String> {
         match self.peer_port {
             Some(port) => Ok(format!("ws://127.0.0.1:{}", port + 1)),
@@ -92,10 +93,11 @@ impl Broker {
         }
     }
 
-    /// Returns when it is written how far a client has come that has gone. A peer shows nothing of it.
+    /// Waits until a disconnected client's session has persisted its delivery position (state `away` in `/mqttz`). Returns at
+    /// once for the reference broker, which does not expose this.
     ///
     /// # Errors
-    /// There is no such session.
+    /// The session does not exist.
     pub async fn until_away(&self, client_id: &str) -> Result<()> {
         if self.peer_port.is_none() {
             let path = format!("/mqttz?client_id={client_id}");
@@ -107,11 +109,11 @@ impl Broker {
         Ok(())
     }
 
-    /// Kills the process (`kill -9`), and starts it again: all that it has answered for is there. A peer stores only when it
-    /// is asked to end.
+    /// Kills the broker with SIGKILL and restarts it; everything acknowledged must survive. The reference broker gets SIGTERM,
+    /// because it persists only on a clean shutdown.
     ///
     /// # Errors
-    /// It does not start again.
+    /// The broker fails to restart.
     pub fn crash(&mut self) -> Result<()> {
         let signal = if self.peer_port.is_some() {
             Signal::TERM

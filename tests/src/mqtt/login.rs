@@ -1,4 +1,4 @@
-//! CONNECT.
+//! Builds and sends CONNECT packets.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 
 use super::{Packet, Properties, Publish, Value, Version, Wire, frame, id, text};
 
-/// What a client says of itself. Unless told otherwise it wants no session that outlives the connection.
+/// Builder for a CONNECT packet. The default is a clean session that ends with the connection.
 #[derive(Clone, Debug)]
 pub struct Login {
     pub version: Version,
@@ -37,13 +37,13 @@ impl Login {
         Self::new(Version::V5, client_id)
     }
 
-    /// Goes on with the session that is there, which then outlives the connection: for an hour in MQTT 5.
+    /// Resumes any existing session and keeps it after disconnecting; in MQTT 5, for one hour.
     #[must_use]
     pub fn keeping(self) -> Self {
         self.keeping_for(3600)
     }
 
-    /// The same for so many seconds, which only MQTT 5 can say.
+    /// Like [`Login::persistent`], with a session expiry of `seconds`. The expiry applies only to MQTT 5.
     #[must_use]
     pub fn keeping_for(self, seconds: u32) -> Self {
         let login = Self { clean: false, ..self };
@@ -53,7 +53,7 @@ impl Login {
         }
     }
 
-    /// Forgets the session that is there.
+    /// Sets Clean Start, which discards any existing session.
     #[must_use]
     pub fn clean(self) -> Self {
         Self { clean: true, ..self }
@@ -120,10 +120,10 @@ impl Login {
         frame(0x10, &body)
     }
 
-    /// Connects; the server takes it.
+    /// Connects and expects a successful CONNACK.
     ///
     /// # Errors
-    /// It does not.
+    /// The connection fails or is refused.
     pub async fn connect(&self, address: SocketAddr) -> Result<Wire> {
         let mut wire = Wire::open(address, self.version).await?;
         wire.send(self.encode()).await?;
@@ -141,10 +141,10 @@ impl Login {
         }
     }
 
-    /// Connects; the server refuses with the code that is returned, and closes.
+    /// Connects and expects a refusal followed by a close. Returns the CONNACK code.
     ///
     /// # Errors
-    /// It does not refuse, or stays.
+    /// The server accepts the client, or keeps the connection open.
     pub async fn refused(&self, address: SocketAddr) -> Result<u8> {
         let mut wire = Wire::open(address, self.version).await?;
         wire.send(self.encode()).await?;

@@ -1,4 +1,4 @@
-//! MQTT: a broker to test, and a client that shows every packet and sends any bytes.
+//! Starts brokers for MQTT tests, and provides a raw client that exposes every packet and can send arbitrary bytes.
 
 mod broker;
 mod login;
@@ -13,7 +13,7 @@ pub use self::packet::{Packet, Publish, frame, text};
 pub use self::property::{Properties, Value, id};
 pub use self::wire::Wire;
 
-/// A version of the protocol, with the number that CONNECT has for it.
+/// MQTT version. The discriminant is the protocol level in CONNECT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     V3_1 = 3,

@@ -1,10 +1,10 @@
-//! Packets of MQTT: written for clients, read as servers send them.
+//! Encodes client packets and decodes server packets of MQTT.
 
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{Properties, Value, Version};
 
-/// What a server sends.
+/// A packet received from the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet {
     Connack {
@@ -19,7 +19,7 @@ pub enum Packet {
         packet_id: u16,
         code: u8,
     },
-    /// SUBACK (9) or UNSUBACK (11), which has no codes before MQTT 5.
+    /// SUBACK (9) or UNSUBACK (11). Before MQTT 5, UNSUBACK has no reason codes.
     Codes {
         kind: u8,
         packet_id: u16,
@@ -36,7 +36,7 @@ pub enum Packet {
     },
 }
 
-/// A message, as a client sends it or gets it.
+/// A PUBLISH packet, sent or received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Publish {
     pub topic: String,
@@ -44,7 +44,7 @@ pub struct Publish {
     pub qos: u8,
     pub retain: bool,
     pub dup: bool,
-    /// 0 at QoS 0; and until it is sent.
+    /// Zero at QoS 0, and until the packet is sent.
     pub packet_id: u16,
     pub properties: Properties,
 }
@@ -75,7 +75,7 @@ impl Publish {
         self
     }
 
-    /// The payload, where it is text.
+    /// Returns the payload as text, or a placeholder if it is not UTF-8.
     #[must_use]
     pub fn said(&self) -> &str {
         std::str::from_utf8(&self.payload).unwrap_or("(no text)")
@@ -160,7 +160,7 @@ impl Packet {
     }
 }
 
-/// A packet with this first byte: its type and flags.
+/// Encodes a packet from its first byte (type and flags) and its body.
 #[must_use]
 pub fn frame(first: u8, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![first];
@@ -169,7 +169,7 @@ pub fn frame(first: u8, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A text or binary field, with its length in front. Its end is missing where it is longer than a field can be.
+/// Encodes a length-prefixed string or binary field, truncating it to 65,535 bytes.
 #[must_use]
 pub fn text(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let bytes = bytes.as_ref();
@@ -185,7 +185,7 @@ pub(super) fn put_length(bytes: &mut Vec<u8>, mut length: usize) {
     bytes.push(length as u8);
 }
 
-/// What is left of a packet.
+/// Cursor over the unread bytes of a packet.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -234,7 +234,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A reason code with properties: either may be left out at the end of a packet.
+    /// Reads a reason code and properties, either of which may be omitted at the end of a packet.
     fn reason(&mut self, version: Version) -> Result<(u8, Properties)> {
         if version < Version::V5 || self.0.is_empty() {
             return Ok((0, Properties::default()));

@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 
 use super::packet::{Reader, put_length, text};
 
-/// Identifiers, by the names that the specification has for them.
+/// Property identifiers, named as in the specification.
 pub mod id {
     pub const PAYLOAD_FORMAT: u8 = 0x01;
     pub const MESSAGE_EXPIRY: u8 = 0x02;
@@ -25,7 +25,7 @@ pub mod id {
     pub const MAXIMUM_PACKET_SIZE: u8 = 0x27;
 }
 
-/// What a property holds: the identifier says which, and how wide a number is.
+/// A property value. The property's identifier determines the variant and the width of a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     Number(u32),
@@ -57,7 +57,7 @@ impl From<(&str, &str)> for Value {
     }
 }
 
-/// The properties of a packet, in their order.
+/// The properties of a packet, in wire order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Properties(pub Vec<(u8, Value)>);
 
@@ -68,7 +68,7 @@ impl Properties {
         self
     }
 
-    /// The values of a property; most may be there once only.
+    /// Returns all values of a property. Most properties may appear only once.
     #[must_use]
     pub fn all(&self, id: u8) -> Vec<&Value> {
         let same = self.0.iter().filter(|(other, _)| *other == id);
@@ -91,7 +91,7 @@ impl Properties {
         }
     }
 
-    /// The bytes of all, with their length in front.
+    /// Encodes the properties with their length prefix.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut all = Vec::new();
@@ -140,7 +140,7 @@ impl Properties {
     }
 }
 
-/// Bytes of a number; 0: as many as it needs.
+/// Returns the width in bytes of a numeric property; 0 means a variable byte integer.
 fn number_width(id: u8) -> usize {
     match id {
         id::SUBSCRIPTION_ID => 0,

@@ -1,4 +1,4 @@
-//! A client's half of SCRAM-SHA-256, as RFC 5802 has it.
+//! Client side of SCRAM-SHA-256 (RFC 5802) for MQTT 5 enhanced authentication.
 
 use std::num::NonZeroU32;
 
@@ -13,12 +13,12 @@ pub const METHOD: &str = "SCRAM-SHA-256";
 const HEADER: &str = "n,,";
 const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 
-/// Continue authentication.
+/// AUTH reason code "Continue authentication".
 pub const CONTINUE: u8 = 0x18;
-/// Re-authenticate.
+/// AUTH reason code "Re-authenticate".
 pub const AGAIN: u8 = 0x19;
 
-/// Somebody who logs in.
+/// Credentials of a SCRAM client.
 #[derive(Clone, Debug)]
 pub struct Scram {
     user: String,
@@ -34,16 +34,16 @@ impl Scram {
         }
     }
 
-    /// The first message, for CONNECT or AUTH.
+    /// Returns the client-first message, for CONNECT or AUTH.
     #[must_use]
     pub fn first(&self) -> String {
         format!("{HEADER}n={},r={NONCE}", self.user)
     }
 
-    /// The proof that a challenge asks for, and what the server has to prove itself with.
+    /// Computes the client-final message for a challenge, and the server-final message to expect in return.
     ///
     /// # Errors
-    /// It is no challenge.
+    /// The challenge is malformed.
     pub fn prove(&self, challenge: &str) -> Result<(String, String)> {
         let fields: Vec<&str> = challenge.splitn(3, ',').collect();
         let field = |index: usize, key: &str| fields.get(index).and_then(|field| field.strip_prefix(key));
@@ -77,17 +77,17 @@ impl Scram {
         ))
     }
 
-    /// CONNECT with the first message.
+    /// Builds a CONNECT that carries the client-first message.
     #[must_use]
     pub fn login(&self, client_id: &str) -> Login {
         let login = Login::v5(client_id).with(id::AUTH_METHOD, METHOD);
         login.with(id::AUTH_DATA, self.first().as_str())
     }
 
-    /// Answers the challenge that comes next, and returns what the server has to prove itself with.
+    /// Reads the next challenge and sends the proof. Returns the expected server-final message.
     ///
     /// # Errors
-    /// No challenge comes.
+    /// No challenge arrives.
     pub async fn answer(&self, wire: &mut Wire) -> Result<String> {
         let (proof, wanted) = self.prove(&challenge(wire).await?)?;
         wire.send(auth(CONTINUE, METHOD, &proof)).await?;
@@ -95,7 +95,7 @@ impl Scram {
     }
 }
 
-/// An AUTH packet; without data where that is empty.
+/// Encodes an AUTH packet, omitting Authentication Data if `data` is empty.
 #[must_use]
 pub fn auth(code: u8, method: &str, data: &str) -> Vec<u8> {
     let mut properties = Properties::default().with(id::AUTH_METHOD, method);
@@ -105,10 +105,10 @@ pub fn auth(code: u8, method: &str, data: &str) -> Vec<u8> {
     frame(0xF0, &[&[code][..], &properties.encode()].concat())
 }
 
-/// What the next packet asks for, which has to be AUTH.
+/// Reads the next packet and returns its SCRAM challenge.
 ///
 /// # Errors
-/// It is not.
+/// The packet is not an AUTH that continues this method.
 pub async fn challenge(wire: &mut Wire) -> Result<String> {
     let packet = wire.packet().await?;
     let Packet::Auth {

@@ -1,4 +1,4 @@
-//! A connection whose every packet is shown.
+//! A raw MQTT client connection that exposes every packet.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::ErrorKind;
@@ -12,27 +12,26 @@ use tokio::time::timeout;
 use super::{Packet, Properties, Publish, Version, frame, id, text};
 use crate::wire::PATIENCE;
 
-/// A connection of MQTT. It acknowledges only what it is told to. Dropping it ends it without DISCONNECT.
+/// A raw MQTT connection. It acknowledges messages only on request. Dropping it closes the socket without DISCONNECT.
 #[derive(Debug)]
 pub struct Wire {
     stream: BufReader<TcpStream>,
     version: Version,
-    /// CONNACK said that there was a session.
+    /// Session Present flag of the CONNACK.
     pub session_present: bool,
-    /// Properties of CONNACK.
     pub granted: Properties,
     last_packet_id: u16,
-    /// Topics that the server has given numbers.
+    /// Topic aliases assigned by the server.
     aliases: HashMap<u32, String>,
-    /// Messages that came while something else was awaited.
+    /// Messages received while waiting for another packet.
     early: VecDeque<Publish>,
 }
 
 impl Wire {
-    /// Opens a connection that has said nothing yet.
+    /// Opens a TCP connection without sending CONNECT.
     ///
     /// # Errors
-    /// The server does not accept it.
+    /// The connection fails.
     pub async fn open(address: SocketAddr, version: Version) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -48,7 +47,7 @@ impl Wire {
     }
 
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn send(&mut self, bytes: impl AsRef<[u8]>) -> Result<()> {
         timeout(PATIENCE, self.stream.write_all(bytes.as_ref()))
             .await
@@ -56,10 +55,10 @@ impl Wire {
         Ok(())
     }
 
-    /// The next packet; `None` once the connection has ended.
+    /// Reads the next packet; `None` once the connection has closed.
     ///
     /// # Errors
-    /// Nothing came for [`PATIENCE`], or something that is no packet.
+    /// Nothing arrives within [`WAIT_TIMEOUT`], or the packet is malformed.
     pub async fn next(&mut self) -> Result<Option<Packet>> {
         timeout(PATIENCE, self.read())
             .await
@@ -91,7 +90,7 @@ impl Wire {
         Ok(Some(packet))
     }
 
-    /// Puts in the topic that an alias stands for.
+    /// Records a new topic alias, or fills in the topic of a known one.
     fn name(&mut self, publish: &mut Publish) -> Result<()> {
         if let Some(alias) = publish.properties.number(id::TOPIC_ALIAS) {
             if publish.topic.is_empty() {
@@ -105,12 +104,12 @@ impl Wire {
     }
 
     /// # Errors
-    /// As [`Wire::next`], and when the connection has ended.
+    /// As for [`Wire::next`], or the connection has closed.
     pub async fn packet(&mut self) -> Result<Packet> {
         self.next().await?.context("the server closed the connection")
     }
 
-    /// The next packet that is no message; these are kept for [`Wire::message`].
+    /// Reads the next packet other than PUBLISH, buffering messages for [`Wire::message`].
     async fn answer(&mut self) -> Result<Packet> {
         loop {
             match self.packet().await? {
@@ -120,10 +119,10 @@ impl Wire {
         }
     }
 
-    /// The next message, which is not acknowledged.
+    /// Returns the next message without acknowledging it.
     ///
     /// # Errors
-    /// Something else comes, or nothing.
+    /// Another packet arrives, or the wait times out.
     pub async fn message(&mut self) -> Result<Publish> {
         if let Some(publish) = self.early.pop_front() {
             return Ok(publish);
@@ -134,20 +133,20 @@ impl Wire {
         }
     }
 
-    /// The next message, which is acknowledged.
+    /// Receives and acknowledges the next message.
     ///
     /// # Errors
-    /// Something else comes, or nothing.
+    /// Another packet arrives, or the wait times out.
     pub async fn take(&mut self) -> Result<Publish> {
         let publish = self.message().await?;
         self.acknowledge(&publish).await?;
         Ok(publish)
     }
 
-    /// Takes messages up to the first whose payload is this. The payloads of those before.
+    /// Receives and acknowledges messages up to the one with payload `last`. Returns the payloads that preceded it.
     ///
     /// # Errors
-    /// Something else comes, or nothing.
+    /// Another packet arrives, or the wait times out.
     pub async fn take_until(&mut self, last: &str) -> Result<Vec<String>> {
         let mut payloads = Vec::new();
         loop {
@@ -159,10 +158,10 @@ impl Wire {
         }
     }
 
-    /// Pings, and returns the messages that come before the answer; they are not acknowledged.
+    /// Sends PINGREQ and returns the messages received before PINGRESP, without acknowledging them.
     ///
     /// # Errors
-    /// Something else comes, or nothing.
+    /// Another packet arrives, or the wait times out.
     pub async fn round_trip(&mut self) -> Result<Vec<Publish>> {
         self.send([0xC0, 0]).await?;
         let answer = self.answer().await?;
@@ -170,10 +169,10 @@ impl Wire {
         Ok(self.early.drain(..).collect())
     }
 
-    /// Does all that the QoS of a message wants of who gets it.
+    /// Completes the receiver's side of the message's QoS handshake.
     ///
     /// # Errors
-    /// The server does not do its part.
+    /// The server does not send the expected PUBREL.
     pub async fn acknowledge(&mut self, publish: &Publish) -> Result<()> {
         match publish.qos {
             0 => Ok(()),
@@ -189,17 +188,17 @@ impl Wire {
     /// Sends PUBACK (4), PUBREC (5), PUBREL (6) or PUBCOMP (7).
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn ack(&mut self, kind: u8, packet_id: u16) -> Result<()> {
         let flags = if kind == 6 { 2 } else { 0 };
         self.send(frame(kind << 4 | flags, &packet_id.to_be_bytes()))
             .await
     }
 
-    /// Waits for such an acknowledgement. Its reason code.
+    /// Waits for the acknowledgement with the given packet type and ID, and returns its reason code.
     ///
     /// # Errors
-    /// Another packet comes, or nothing.
+    /// Another packet arrives, or the wait times out.
     pub async fn expect_ack(&mut self, wanted_kind: u8, wanted_id: u16) -> Result<u8> {
         match self.answer().await? {
             Packet::Ack {
@@ -211,16 +210,16 @@ impl Wire {
         }
     }
 
-    /// A packet id that is not in use, as long as fewer than 65,535 are.
+    /// Returns the next packet ID, wrapping from 65,535 to 1.
     pub fn packet_id(&mut self) -> u16 {
         self.last_packet_id = self.last_packet_id.checked_add(1).unwrap_or(1);
         self.last_packet_id
     }
 
-    /// Publishes, and does all that the QoS wants. The reason code of the first answer.
+    /// Publishes and completes the QoS handshake. Returns the reason code of the PUBACK or PUBREC, or 0 at QoS 0.
     ///
     /// # Errors
-    /// The server does not do its part.
+    /// The server does not complete the handshake.
     pub async fn publish(&mut self, publish: &Publish) -> Result<u8> {
         let packet_id = if publish.qos > 0 { self.packet_id() } else { 0 };
         let publish = Publish {
@@ -242,18 +241,18 @@ impl Wire {
         }
     }
 
-    /// Subscribes to one filter, with its options: the QoS, and bits that only MQTT 5 has. The reason code.
+    /// Subscribes to one filter and returns the reason code. `options` holds the QoS and the MQTT 5 subscription flags.
     ///
     /// # Errors
-    /// The server does not answer as it should.
+    /// No matching SUBACK arrives.
     pub async fn subscribe(&mut self, filter: &str, options: u8) -> Result<u8> {
         self.subscribe_with(filter, options, Properties::default()).await
     }
 
-    /// The same with properties.
+    /// Like [`Wire::subscribe`], with SUBSCRIBE properties.
     ///
     /// # Errors
-    /// The server does not answer as it should.
+    /// No matching SUBACK arrives.
     pub async fn subscribe_with(&mut self, filter: &str, options: u8, with: Properties) -> Result<u8> {
         let mut rest = text(filter);
         rest.push(options);
@@ -262,16 +261,16 @@ impl Wire {
         Ok(codes[0])
     }
 
-    /// The reason code, 0 before MQTT 5.
+    /// Unsubscribes and returns the reason code, which is 0 before MQTT 5.
     ///
     /// # Errors
-    /// The server does not answer as it should.
+    /// No matching UNSUBACK arrives.
     pub async fn unsubscribe(&mut self, filter: &str) -> Result<u8> {
         let codes = self.ask(10, Properties::default(), &text(filter)).await?;
         Ok(codes.first().copied().unwrap_or(0))
     }
 
-    /// SUBSCRIBE (8) or UNSUBSCRIBE (10), and the codes of its answer.
+    /// Sends SUBSCRIBE (8) or UNSUBSCRIBE (10), and returns the reason codes of the acknowledgement.
     async fn ask(&mut self, kind: u8, with: Properties, rest: &[u8]) -> Result<Vec<u8>> {
         let asked = self.packet_id();
         let mut body = asked.to_be_bytes().to_vec();
@@ -290,18 +289,18 @@ impl Wire {
         }
     }
 
-    /// Leaves with DISCONNECT, and returns when the server has closed.
+    /// Sends DISCONNECT and waits for the server to close the connection.
     ///
     /// # Errors
-    /// It does not close, or complains.
+    /// The server keeps the connection open, or sends its own DISCONNECT.
     pub async fn disconnect(self) -> Result<()> {
         self.disconnect_with(&[]).await
     }
 
-    /// The same with this behind the first two bytes: a reason code, properties.
+    /// Like [`Wire::disconnect`], with `rest` (reason code and properties) as the packet's body.
     ///
     /// # Errors
-    /// It does not close, or complains.
+    /// The server keeps the connection open, or sends its own DISCONNECT.
     pub async fn disconnect_with(mut self, rest: &[u8]) -> Result<()> {
         self.send(frame(0xE0, rest)).await?;
         let code = self.end().await?;
@@ -309,10 +308,10 @@ impl Wire {
         Ok(())
     }
 
-    /// Reads to the end of the connection. The reason code of DISCONNECT, if one came.
+    /// Reads until the connection closes. Returns the reason code of the server's DISCONNECT, if it sent one.
     ///
     /// # Errors
-    /// The server says something that is no packet, or keeps the connection.
+    /// A packet is malformed, or the connection stays open.
     pub async fn end(&mut self) -> Result<Option<u8>> {
         let mut reason = None;
         while let Some(packet) = self.next().await? {
@@ -325,7 +324,7 @@ impl Wire {
 }
 
 fn is_end(kind: ErrorKind) -> bool {
-    // A server that closes while bytes of ours are unread resets the connection.
+    // A server that closes with unread input resets the connection.
     matches!(
         kind,
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof

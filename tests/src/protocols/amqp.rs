@@ -12,7 +12,7 @@ use crate::amqp::{self, Delivery, Event, Login, long, short};
 use crate::cursor::Cursor;
 
 const HEADERS: HeaderNames = &[(Property::Key, "Kafka-Key")];
-/// Properties by their flag in a content header.
+/// Maps flag bit positions in a content header to properties.
 const FIELDS: [(u16, Property); 6] = [
     (15, Property::ContentType),
     (10, Property::CorrelationId),
@@ -159,7 +159,7 @@ impl Client for Amqp {
     }
 }
 
-/// The start of most methods: a reserved short, names and flags.
+/// Encodes the fields that most methods start with: a reserved short, names and flags.
 fn fields(names: &[&str], flags: u8) -> Vec<u8> {
     let mut out = vec![0, 0];
     names.iter().for_each(|name| short(&mut out, name));

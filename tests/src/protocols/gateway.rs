@@ -1,4 +1,4 @@
-//! NATS, MQTT, AMQP or STOMP through the HTTP gateway, by long polls.
+//! Client for NATS, MQTT, AMQP or STOMP through the HTTP gateway, using long polling.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ impl Gateway {
         }
     }
 
-    /// The properties that are headers, and those that are parameters.
+    /// Returns the properties that this protocol sends as headers, and those it sends as query parameters.
     fn names(&self) -> (HeaderNames, HeaderNames) {
         use Property::{CorrelationId, Expiry, Key, MessageId, ReplyTo, UserId};
         match self.protocol {
@@ -225,7 +225,8 @@ impl Client for Gateway {
     fn poll(&mut self, wait: Duration) -> Result<Option<Message>> {
         let deadline = Instant::now() + wait;
         while self.unread.is_empty() && Instant::now() < deadline {
-            // A sentinel's subscription comes first, and is read last.
+            // Read in reverse: a test subscribes to its end-marker (sentinel) subject first, and that message must be returned
+            // last.
             (0..self.reads.len())
                 .rev()
                 .try_for_each(|index| self.read(index, "200ms"))?;

@@ -1,4 +1,4 @@
-//! A message as an application sees it.
+//! Protocol-independent message type of the test clients.
 
 use std::collections::BTreeMap;
 

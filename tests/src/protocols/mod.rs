@@ -45,7 +45,7 @@ impl Protocol {
     /// The protocols that address subjects directly.
     pub const LIVE: [Self; 4] = [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp];
 
-    /// The name in flags and ports files.
+    /// Returns the protocol's name in command-line flags and ports files.
     #[must_use]
     pub fn name(self) -> &'static str {
         ["nats", "mqtt", "amqp", "stomp", "kafka"][self as usize]
@@ -60,7 +60,7 @@ impl std::fmt::Display for Protocol {
 
 /// Every method fails if the broker refuses, disconnects or [times out](is_timeout).
 pub trait Client: Send {
-    /// Creates what [`store`](Self::store) needs: a stream for NATS, a topic with `mainstem.to` for Kafka.
+    /// Creates the destination that [`store`](Self::store) needs: a stream for NATS, a topic with `mainstem.to` for Kafka.
     fn prepare(&mut self, _namespace: &str) -> Result<()> {
         Ok(())
     }
@@ -159,7 +159,7 @@ impl Endpoint {
     }
 }
 
-/// Whether the broker was silent, as opposed to refusing or disconnecting.
+/// Returns whether the error is a timeout, as opposed to a refusal or a disconnect.
 #[must_use]
 pub fn is_timeout(error: &Error) -> bool {
     error.chain().any(|cause| {

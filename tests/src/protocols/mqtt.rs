@@ -1,4 +1,4 @@
-//! MQTT 5. A durable destination is a persistent session.
+//! MQTT 5 implementation of the test client. A durable destination is a persistent session.
 
 use std::time::Duration;
 

@@ -87,7 +87,8 @@ impl Nats {
         self.request_json(&format!("$JS.API.{api}"), &Message::new(body.to_string()))
     }
 
-    /// The chunks of a stream that fits the default window, and the status that ends them, as lossy text.
+    /// Takes a stream snapshot, which must fit the default flow-control window. Returns its chunks and final status as lossy
+    /// text.
     pub fn snapshot(&mut self, stream: &str) -> Result<String> {
         let request = json!({"deliver_subject": self.inbox()?});
         self.call(&format!("STREAM.SNAPSHOT.{stream}"), &request)?;

@@ -1,4 +1,4 @@
-//! STOMP 1.2 on `/topic/` destinations.
+//! STOMP 1.2 implementation of the test client, on `/topic/` destinations.
 
 use std::time::Duration;
 

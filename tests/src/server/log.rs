@@ -1,4 +1,4 @@
-//! The log of a process.
+//! Captures the output of a process.
 
 use std::io::{BufRead, BufReader, Read};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow};
 
 use super::PATIENCE;
 
-/// What a process writes, collected by one thread a stream.
+/// A process's combined stdout and stderr, collected by one thread per pipe.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     state: Mutex<LogState>,
@@ -44,12 +44,12 @@ impl Log {
         });
     }
 
-    /// Returns when something was written, at the latest after `limit`.
+    /// Waits for new output, for at most `limit`.
     pub(super) fn wait_for_a_line(&self, limit: Duration) {
         drop(self.changed.wait_timeout(self.state(), limit));
     }
 
-    /// Waits until `look` finds what it wants.
+    /// Waits until `check` returns a value. Fails if the process closes its output or the wait times out.
     pub(super) fn wait<T>(&self, look: impl Fn(&LogState) -> Option<T>) -> Result<T> {
         let deadline = Instant::now() + PATIENCE;
         let mut state = self.state();

@@ -17,22 +17,22 @@ use tempfile::TempDir;
 
 use self::log::Log;
 
-/// How long a process may take until it is ready, or until it has ended.
+/// Default limit for waits in tests, such as for a process to become ready or to exit.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often the ports file is looked for while nothing is logged.
+/// Maximum delay between checks for the ports file. New log output triggers a check sooner.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// When a process counts as started.
+/// Condition that marks a process as ready.
 #[derive(Clone, Debug)]
 enum Ready {
-    /// It wrote `*_<pid>.ports` into its folder (`--ports_file_dir`).
+    /// The process wrote `*_<pid>.ports` to its directory (`--ports_file_dir`).
     PortsFile,
-    /// It logged a line that contains this.
+    /// The process logged a line that contains this text.
     LogLine(String),
 }
 
-/// A broker that is about to be started, in a temporary folder of its own.
+/// Builder for a broker process that runs in its own temporary directory.
 #[derive(Debug)]
 pub struct Launch {
     program: PathBuf,
@@ -43,10 +43,10 @@ pub struct Launch {
 }
 
 impl Launch {
-    /// Any program, ready when it logs a line that contains `ready_line`.
+    /// Prepares an arbitrary program, which is ready once it logs a line containing `ready_line`.
     ///
     /// # Errors
-    /// No temporary folder could be made.
+    /// The temporary directory cannot be created.
     pub fn program(program: &Path, ready_line: &str) -> Result<Self> {
         Ok(Self {
             program: program.to_path_buf(),
@@ -57,11 +57,11 @@ impl Launch {
         })
     }
 
-    /// A nats-server, or our binary in that personality, on a free loopback port, with this text as
-    /// its configuration file.
+    /// Prepares nats-server, or Mainstem in its nats-server mode, on a free loopback port with `config` as its configuration
+    /// file.
     ///
     /// # Errors
-    /// The temporary folder or the configuration file could not be written.
+    /// The temporary directory or the configuration file cannot be written.
     pub fn nats_server(program: &Path, config: &str) -> Result<Self> {
         let mut launch = Self::program(program, "Server is ready")?;
         launch.ready = Ready::PortsFile;
@@ -79,22 +79,22 @@ impl Launch {
             .arg(folder))
     }
 
-    /// As [`Launch::nats_server`], with JetStream, whose store is in the folder.
+    /// Like [`Launch::nats_server`], with JetStream enabled and storing its data in the temporary directory.
     ///
     /// # Errors
-    /// The temporary folder or the configuration file could not be written.
+    /// The temporary directory or the configuration file cannot be written.
     pub fn jetstream(program: &Path, config: &str) -> Result<Self> {
         let launch = Self::nats_server(program, config)?;
         let store = launch.folder().join("store");
         Ok(launch.arg("-js").arg("-sd").arg(store))
     }
 
-    /// `mainstem serve` on free loopback ports, with this YAML file.
+    /// Prepares `mainstem serve` on free loopback ports, with `yaml` as its configuration file.
     ///
     /// # Errors
-    /// The temporary folder or the configuration file could not be written.
+    /// The temporary directory or the configuration file cannot be written.
     pub fn serve(program: &Path, yaml: &str) -> Result<Self> {
-        // Under another name the same binary would be `nats-server`.
+        // Resolve symbolic links: under another name, the binary would act as `nats-server`.
         let mut launch = Self::program(&std::fs::canonicalize(program)?, "Server is ready")?;
         launch.ready = Ready::PortsFile;
         let folder = launch.folder.path().to_path_buf();
@@ -110,7 +110,7 @@ impl Launch {
             .args(["--admin-host", "127.0.0.1", "--admin-port", "0"]))
     }
 
-    /// Uses variables, because older binaries would refuse the flags.
+    /// Puts all HTTP listeners on ephemeral ports. Uses environment variables, because older binaries would reject the flags.
     #[must_use]
     pub fn free_http_ports(self) -> Self {
         ["HTTP", "REST", "REGISTRY", "CONSOLE", "MANAGEMENT"]
@@ -138,16 +138,16 @@ impl Launch {
         self
     }
 
-    /// The folder that the process works in; it is gone when the [`Server`] is dropped.
+    /// Returns the working directory of the process, which is deleted when the [`Server`] is dropped.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Starts the process and returns once it is ready.
+    /// Starts the process and waits until it is ready.
     ///
     /// # Errors
-    /// It could not be started, ended early, or was not ready within [`PATIENCE`]; the message has its log.
+    /// The process fails to start, exits early, or is not ready within [`WAIT_TIMEOUT`]; the error includes its log.
     pub fn start(self) -> Result<Server> {
         let (child, log) = self.spawn()?;
         let mut server = Server {
@@ -177,7 +177,7 @@ impl Launch {
     }
 }
 
-/// A running broker. Dropping it kills the process and removes its folder.
+/// A running broker. Dropping it kills the process and removes its directory.
 #[derive(Debug)]
 pub struct Server {
     child: Child,
@@ -187,19 +187,20 @@ pub struct Server {
 }
 
 impl Server {
-    /// Where clients of the NATS protocol connect to.
+    /// Returns the NATS client address.
     ///
     /// # Errors
-    /// The process named no such address.
+    /// The process reported no NATS listener.
     pub fn nats_address(&self) -> Result<SocketAddr> {
         self.address("nats")
             .or_else(|_| self.logged_address("client connections on "))
     }
 
-    /// An address from the ports file, by kind: `nats`, `monitoring`, `websocket`, `cluster`.
+    /// Returns the address of a listener from the ports file. `kind` is, for example, `nats`, `monitoring`, `websocket` or
+    /// `cluster`.
     ///
     /// # Errors
-    /// There is no ports file, or none of that kind in it.
+    /// The ports file is missing or has no such listener.
     pub fn address(&self, kind: &str) -> Result<SocketAddr> {
         let url = self.ports[kind][0]
             .as_str()
@@ -234,7 +235,7 @@ impl Server {
         self.launch.folder()
     }
 
-    /// What the process has written to stdout and stderr so far.
+    /// Returns the process's stdout and stderr output so far.
     #[must_use]
     pub fn log(&self) -> String {
         self.log.state().text.clone()
@@ -243,14 +244,14 @@ impl Server {
     /// Returns the log once it contains `needle`.
     ///
     /// # Errors
-    /// The process ended, or [`PATIENCE`] did, without that text.
+    /// The process exits or [`WAIT_TIMEOUT`] elapses first.
     pub fn await_log(&self, needle: &str) -> Result<String> {
         self.log
             .wait(|state| state.text.contains(needle).then(|| state.text.clone()))
     }
 
     /// # Errors
-    /// The process is gone.
+    /// The process no longer exists.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = i32::try_from(self.child.id())
             .ok()
@@ -259,10 +260,10 @@ impl Server {
         Ok(())
     }
 
-    /// Returns when the process stands still. [`Signal::CONT`] has it go on.
+    /// Sends SIGSTOP and waits until the process has stopped. [`Signal::CONT`] resumes it.
     ///
     /// # Errors
-    /// It is gone.
+    /// The process no longer exists.
     pub fn pause(&self) -> Result<()> {
         use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
         self.signal(Signal::STOP)?;
@@ -270,19 +271,19 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits for the process to exit, without signalling it.
     ///
     /// # Errors
-    /// It still ran after [`PATIENCE`].
+    /// The process is still running after [`WAIT_TIMEOUT`].
     pub fn await_exit(&mut self) -> Result<ExitStatus> {
         self.log.wait(|state| (state.open_streams == 0).then_some(()))?;
         Ok(self.child.wait()?)
     }
 
-    /// Ends the process by this signal, and starts it again in the same folder. Its ports may be others.
+    /// Stops the process with `signal` and restarts it in the same directory. Its ports may change.
     ///
     /// # Errors
-    /// It did not end, or not start again; the message has the log.
+    /// The process fails to exit or restart; a startup error includes the log.
     pub fn restart(&mut self, signal: Signal) -> Result<()> {
         self.signal(signal)?;
         self.await_exit()?;
@@ -290,15 +291,16 @@ impl Server {
         self.await_ready()
     }
 
-    /// Another binary is started the next time. Its name must mean the same as that of the first one.
+    /// Sets the binary for the next start. Its file name must select the same mode (`mainstem` or `nats-server`), because the
+    /// arguments are reused.
     pub fn set_program(&mut self, program: &Path) {
         program.clone_into(&mut self.launch.program);
     }
 
-    /// Starts the process again after it has ended, in the same folder, without waiting until it is ready.
+    /// Restarts an exited process in the same directory, without waiting until it is ready.
     ///
     /// # Errors
-    /// It could not be started.
+    /// The process cannot be spawned.
     pub fn start_again(&mut self) -> Result<()> {
         (self.child, self.log) = self.launch.spawn()?;
         Ok(())
@@ -307,7 +309,7 @@ impl Server {
     /// Waits until the process is ready.
     ///
     /// # Errors
-    /// It ended, or was not ready within [`PATIENCE`]; the message has its log.
+    /// The process exits or is not ready within [`WAIT_TIMEOUT`]; the error includes its log.
     pub fn await_ready(&mut self) -> Result<()> {
         let ready = match &self.launch.ready {
             Ready::LogLine(needle) => self.await_log(needle).map(drop),
@@ -324,7 +326,7 @@ impl Server {
                 return Ok(ports);
             }
             if let Some(status) = self.child.try_wait()? {
-                // Its last words may still be in the pipe, and they say why.
+                // Drain the pipes first, because the last log lines explain the exit.
                 self.log.wait(|state| (state.open_streams == 0).then_some(()))?;
                 bail!("ended with {status} before it was ready");
             }
@@ -338,13 +340,14 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Both fail only when the process is gone already.
+        // Both calls fail only if the process no longer exists.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// `None` while the file is missing or not yet written whole. A process that begins anew removes it, and writes another.
+/// Parses the ports file; `None` while it is missing or partly written. A process that restarts in place removes and rewrites
+/// it.
 fn read_ports_file(folder: &Path, suffix: &str) -> Result<Option<Value>> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();

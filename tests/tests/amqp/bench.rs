@@ -1,4 +1,4 @@
-//! What `mainstem bench` leaves waiting in a broker, it takes away again.
+//! `mainstem bench` removes the backlogs and offline sessions that it creates.
 
 use std::process::Command;
 
@@ -36,7 +36,7 @@ async fn offline_sessions_are_measured() -> Result<()> {
     let report = bench(&server, "mqtt", "offline 300 --duration 1ms")?;
     assert_eq!(report["count"], 300);
     assert!(report["idle"]["resident_bytes_each"].is_f64(), "{report}");
-    // What is left says that the node lives.
+    // The one remaining message is the node's liveness record.
     let mut api = Api::open(&server).await?;
     api.until_state("$MQTT_sess", |state| state["messages"] == 1)
         .await?;

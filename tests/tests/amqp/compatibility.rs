@@ -52,7 +52,7 @@ async fn unacknowledged_messages_come_first_after_a_kill() -> Result<()> {
     for body in ["0", "1", "2", "3"] {
         ensure!(client.put("q", body).await?);
     }
-    // The receipt for an ACK shows that the earlier delivery is on disk too.
+    // The receipt for this ACK proves that the earlier delivery is on disk too.
     let mut holder = mainstem_tests::stomp::Client::connect(server.address("stomp")?)?;
     holder.subscribe(
         "0",

@@ -1,4 +1,4 @@
-//! What no client library says.
+//! Raw AMQP frame sequences that no client library would send.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use anyhow::Result;
 use mainstem_tests::server::PATIENCE;
 use mainstem_tests::stomp::start;
 
-/// The answer to these bytes, until the broker ends the connection.
+/// Sends `input` to a new broker, and returns everything it writes until it closes the connection.
 fn answer(said: &[u8]) -> Result<Vec<u8>> {
     let server = start("")?;
     let mut stream = TcpStream::connect(server.address("amqp")?)?;
@@ -50,7 +50,7 @@ fn frame(kind: u8, channel: u16, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// To the queue `q`.
+/// `basic.publish` to queue `q` through the default exchange.
 const PUBLISH: &[u8] = b"\0\x3c\0\x28\0\0\0\x01q\0";
 
 fn header(channel: u16, body_bytes: u64) -> Vec<u8> {
@@ -58,7 +58,7 @@ fn header(channel: u16, body_bytes: u64) -> Vec<u8> {
     frame(2, channel, &payload)
 }
 
-/// All that a client says until its connection is open.
+/// Encodes the client side of the handshake, from the protocol header to `connection.open`.
 fn login() -> Vec<u8> {
     let mut said = b"AMQP\0\0\x09\x01".to_vec();
     let start_ok = b"\0\x0a\0\x0b\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US";
@@ -69,7 +69,7 @@ fn login() -> Vec<u8> {
     said
 }
 
-/// Messages whose frames begin on many channels, and never end.
+/// Starts a 16 MiB message on each of many channels and never sends the bodies.
 #[test]
 fn a_connection_holds_so_much_and_no_more() -> Result<()> {
     let mut said = login();
@@ -83,7 +83,7 @@ fn a_connection_holds_so_much_and_no_more() -> Result<()> {
     Ok(())
 }
 
-/// Each of `basic.get` and `tx.commit` holds up the frames behind it until a queue has answered.
+/// `basic.get` and `tx.commit` each block later frames until the queue responds.
 #[test]
 fn frames_that_come_at_once_are_all_answered() -> Result<()> {
     let mut said = login();

@@ -1,4 +1,4 @@
-//! TLS, certificates that name users, and users that go.
+//! AMQP logins over TLS, with client certificates, and after a user is removed.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::amqp::{Client, Login, address};
@@ -32,7 +32,7 @@ async fn a_password_goes_by_tls() -> Result<()> {
     let at = address(&server)?;
     let stream = authority.secure(TcpStream::connect(at).await?, None).await?;
     let mut client = Client::login(stream, Login::Plain("alice", "secret")).await?;
-    // More than a TLS record holds.
+    // Larger than one TLS record.
     let long = "long ".repeat(20_000);
     client.declare("q").await?;
     client.confirm().await?;
@@ -96,7 +96,7 @@ async fn who_is_taken_out_of_the_configuration_is_cut() -> Result<()> {
     let text = format!("{:#}", bob.next().await.unwrap_err());
     ensure!(text.contains("CONNECTION_FORCED"), "{text}");
     ensure!(login("bob").await.is_err(), "let in again");
-    // The others notice nothing, and what he had is theirs.
+    // Other users stay connected, and Bob's unacknowledged message is redelivered to them.
     alice.consume("q", 1).await?;
     let message = alice.delivery().await?;
     ensure!(

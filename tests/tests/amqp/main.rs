@@ -1,4 +1,4 @@
-//! AMQP 0-9-1 with pika: on one node, on one that is killed and comes back, and on three of which one is killed.
+//! AMQP 0-9-1 tests with stock clients: on a single node, across a kill and restart, and on a cluster that loses a node.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
 use anyhow::{Context, Result};
@@ -8,7 +8,7 @@ use mainstem_tests::stomp::{Client, address, start, start_cluster};
 use mainstem_tests::{amqp, watch};
 
 mod bench;
-#[allow(dead_code)] // it has more than these tests use
+#[allow(dead_code)] // these tests use only part of the module
 #[path = "../common/mod.rs"]
 mod common;
 mod compatibility;
@@ -73,7 +73,7 @@ fn each_node_of_three_serves_pika() -> Result<()> {
     Ok(())
 }
 
-/// Each node in turn, so that one of them leads the queue.
+/// Kills each node in turn, so that some runs kill the queue's leader.
 #[test]
 fn nothing_confirmed_is_lost_with_a_node() -> Result<()> {
     for (victim, max_priority) in [(0, 0), (1, 0), (2, 0), (0, 3), (1, 3), (2, 3)] {
@@ -87,7 +87,7 @@ fn nothing_confirmed_is_lost_with_a_node() -> Result<()> {
     Ok(())
 }
 
-/// What the log has taken since the start.
+/// Returns the bytes written to the Raft log since startup.
 fn written_bytes(server: &Server) -> Result<f64> {
     let figures = watch::text(server, "/metrics")?;
     let written = figures

@@ -1,4 +1,4 @@
-//! What operators see and do: `mainstem queue`, `exchange`, `policy` and `definitions`, `/amqpz`, and figures.
+//! Operator tools for queues: `mainstem queue`, `exchange`, `policy` and `definitions`, `/amqpz`, and metrics.
 
 use std::process::{Command, Output, Stdio};
 
@@ -10,7 +10,7 @@ use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
 
 fn run(server: &Server, line: &str, more: &[&str]) -> Result<Output> {
-    // Under another name the same binary would be `nats-server`.
+    // Resolve symbolic links: under another name, the binary would act as `nats-server`.
     let output = Command::new(std::fs::canonicalize(binaries::broker()?)?)
         .args(line.split(' '))
         .args(more)
@@ -21,7 +21,7 @@ fn run(server: &Server, line: &str, more: &[&str]) -> Result<Output> {
     Ok(output)
 }
 
-/// What a command prints that succeeds.
+/// Runs a CLI command that must succeed, and returns its stdout.
 pub(super) fn printed(server: &Server, line: &str, more: &[&str]) -> Result<String> {
     let output = run(server, line, more)?;
     let complained = String::from_utf8_lossy(&output.stderr);
@@ -29,12 +29,12 @@ pub(super) fn printed(server: &Server, line: &str, more: &[&str]) -> Result<Stri
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// The same for scripts.
+/// Runs a CLI command with `--json` and parses its output.
 pub(super) fn listed(server: &Server, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&printed(server, line, &["--json"])?)?)
 }
 
-/// Why a command fails.
+/// Runs a CLI command that must fail, and returns its stderr.
 fn complaint(server: &Server, line: &str) -> Result<String> {
     let output = run(server, line, &[])?;
     ensure!(!output.status.success(), "{line} succeeds");
@@ -59,7 +59,7 @@ async fn queues_are_seen_and_steered() -> Result<()> {
     let in_use = complaint(&server, "queue delete jobs --if-unused --force")?;
     ensure!(in_use.contains("in use"), "{in_use}");
     drop(client);
-    // What is only looked at goes back to its place.
+    // Without `--ack`, `queue get` leaves the messages in the queue, in order.
     watch::until_metric(&server, "mainstem_queue_unacknowledged_messages 0").await?;
     assert_eq!(
         printed(&server, "queue get jobs -n 2", &[])?,
@@ -175,7 +175,7 @@ async fn definitions_of_rabbitmq_come_and_go() -> Result<()> {
         said.contains("- name: \"shop\"") && !said.contains("s3cret"),
         "{said}"
     );
-    // The policy holds, and who declares the queue need not know of it.
+    // The imported policy limits the queue, although the queue's own arguments set no limit.
     let mut client = Client::connect(address(&server)?).await?;
     client.confirm().await?;
     let stored = [
@@ -285,7 +285,7 @@ fn who_reads_a_queue_by_stomp_is_told_through_any_node_that_it_is_deleted() -> R
     for nodes in [vec![start("")?], start_cluster()?] {
         let mut readers = Vec::new();
         for node in &nodes {
-            // Some have all that they take, and some wait for more.
+            // With prefetch 1 a reader's window can be full; with prefetch 2 it is still waiting for messages.
             for prefetch in ["1", "2"] {
                 let mut reader = stomp::Client::connect(stomp::address(node)?)?;
                 reader.subscribe("0", "/queue/q", "client", &[("prefetch-count", prefetch)])?;

@@ -1,4 +1,4 @@
-//! Indirect paths through queues and exchanges, and revoking the permissions that they were set up with.
+//! Permissions on indirect routes through queues and exchanges, including revocation after a route was set up.
 
 use mainstem_tests::operator::until;
 use mainstem_tests::stomp::start_cluster_with;
@@ -11,7 +11,7 @@ const OPEN: &str = "publish: { deny: [$SYS.>] }";
 const REVOKED: &str = "publish: { deny: [$QUEUE.dead] }, subscribe: { deny: [hr.pay, $EXCHANGE.x] }";
 const DURABLE: [(&str, &str); 2] = [("durable", "true"), ("x-queue-name", "durable")];
 
-/// Clients that do not log in are `admin`.
+/// Renders the configuration, with `guest` as that user's permission rules. Clients that do not log in are `admin`.
 fn config(guest: &str) -> String {
     let user = |name, rules| format!("{{ name: {name}, password: p, permissions: {{ {rules} }} }}");
     let users = [user("guest", guest), user("heir", OPEN)].join(", ");
@@ -51,7 +51,8 @@ async fn amqp_as(node: &Server, user: &str) -> Result<amqp::Client> {
     .await
 }
 
-/// One route of each kind, into the queues `bound`, `unrouted`, `durable` and `dead`.
+/// Declares one route of each kind as `user`: a binding into `bound`, an alternate exchange into `unrouted`, a durable
+/// subscription into `durable`, and dead-lettering into `dead`.
 async fn declare_routes(node: &Server, user: &str) -> Result<()> {
     let mut client = amqp_as(node, user).await?;
     for queue in ["bound", "unrouted", "dead"] {

@@ -1,4 +1,4 @@
-//! The same queues and messages for clients of other protocols.
+//! AMQP queues and messages as seen by clients of other protocols.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn stomp_reads_what_pika_wrote() -> Result<()> {
         assert_eq!(message.header("number"), message.body);
         assert_eq!(message.header("persistent"), "true");
     }
-    // What it does not acknowledge is there for others, as it was.
+    // Messages that the STOMP client leaves unacknowledged remain available, unchanged.
     drop(client);
     check_amqp(&url(&server)?, "verify")
 }
@@ -40,7 +40,7 @@ async fn a_confirm_waits_for_the_stream_that_captures_the_key() -> Result<()> {
     Ok(())
 }
 
-/// How long a message may take to come, and how often one is sent.
+/// Time to wait for a delivery before publishing again, up to `MAX_ATTEMPTS` times.
 const PAUSE: Duration = Duration::from_millis(100);
 const TRIES: usize = 100;
 
@@ -57,7 +57,7 @@ fn keys_of_amq_topic_are_live_subjects() -> Result<()> {
     assert_eq!(reader.message()?.body, "from pika");
     reader.subscribe("stored", "/amq/queue/py.live", "auto", &[])?;
     assert_eq!(reader.message()?.body, "from pika");
-    // What others publish comes from a moment after the binding on.
+    // A binding captures other protocols' publishes only after a short delay, so retry.
     for _ in 0..TRIES {
         sender.put("/topic/py.live.b", "from stomp")?;
         if reader.stays_silent(PAUSE).is_err() {

@@ -1,4 +1,4 @@
-//! Exchanges for clients of STOMP.
+//! STOMP clients sending to and subscribing to AMQP exchanges.
 
 use mainstem_tests::operator::until;
 
@@ -103,7 +103,7 @@ fn what_is_not_there_or_not_allowed_is_refused() -> Result<()> {
         ("SUBSCRIBE", "none", "false", "exchange \"none\" not found"),
         ("SEND", "amq.direct", "false", "permission denied"),
         ("SUBSCRIBE", "amq.direct", "false", "permission denied"),
-        // It has no right to the queue.
+        // The user may read this exchange, but has no permission for the durable subscription's queue.
         ("SUBSCRIBE", "amq.fanout", "true", "permission denied"),
     ] {
         let (mut client, to) = (connect(&server)?, format!("/exchange/{exchange}"));

@@ -1,4 +1,4 @@
-//! The peer is away, or this broker is: what was acknowledged arrives, in order.
+//! Acknowledged messages arrive in order after an outage of either the remote or the local broker.
 
 use std::collections::HashSet;
 
@@ -11,7 +11,7 @@ use crate::proxy::Proxy;
 
 const COUNT: usize = 300;
 
-/// Publishes with QoS 1 and 2 in turn.
+/// Publishes the numbers, alternating between QoS 1 (even) and QoS 2 (odd).
 async fn publish(wire: &mut Wire, numbers: std::ops::Range<usize>) -> Result<()> {
     for number in numbers {
         let qos = 1 + (number % 2) as u8;
@@ -21,7 +21,8 @@ async fn publish(wire: &mut Wire, numbers: std::ops::Range<usize>) -> Result<()>
     Ok(())
 }
 
-/// Nothing is missing, QoS 2 arrives once, and first deliveries keep the order of their QoS. QoS 1 may repeat after a disconnect.
+/// Asserts that no message is missing, QoS 2 messages arrive once, and first deliveries are in order per QoS. QoS 1 messages may
+/// repeat after a disconnect.
 fn assert_whole(got: &[String], count: usize) -> Result<()> {
     let numbers = got.iter().map(|number| number.parse::<usize>());
     let mut got = numbers.collect::<Result<Vec<_>, _>>()?;
@@ -49,7 +50,7 @@ async fn what_is_published_while_the_peer_is_away_waits() -> Result<()> {
     publish(&mut publisher, 0..10).await?;
     mosquitto.stop()?;
     publish(&mut publisher, 10..COUNT).await?;
-    // It is not lost with this broker, either.
+    // The backlog must also survive a crash of the local broker.
     broker.crash()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     publisher.publish(&Publish::new("a", "end").qos(2)).await?;
@@ -113,7 +114,7 @@ async fn a_reused_packet_id_is_told_from_a_retransmission() -> Result<()> {
             start_connected(&bridge(proxy.address, keys, "{filter: a, direction: in, qos: 2}")).await?;
         let mut reader = subscriber(broker.address()?, "a").await?;
         let message = |payload| Publish::new("a", payload).qos(2);
-        // Saves the session with its next packet ID.
+        // A clean stop makes mosquitto persist the session and its next packet ID.
         mosquitto.stop()?;
         mosquitto.start_again()?;
         send(there, [message("unreleased")]).await?;

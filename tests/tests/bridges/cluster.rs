@@ -1,4 +1,4 @@
-//! One node of three has a bridge, and another one when that is killed.
+//! In a cluster, one node runs each bridge, and another takes over when that node is killed.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ fn start(bridge: &str) -> Result<Vec<Broker>> {
             &listen[listen.len() - 1..]
         )
     };
-    // Each waits for most of the others.
+    // Start the nodes in parallel, because each waits for a quorum.
     let starting: Vec<_> = peers
         .iter()
         .map(|listen| {
@@ -39,7 +39,7 @@ fn start(bridge: &str) -> Result<Vec<Broker>> {
     started.collect()
 }
 
-/// The nodes whose bridge is connected.
+/// Returns the indexes of the nodes whose bridge is connected.
 fn connected(nodes: &[Broker]) -> Vec<usize> {
     let is_connected = |node: &Broker| {
         let seen = watch::json(&node.server, "/bridgez");
@@ -50,7 +50,7 @@ fn connected(nodes: &[Broker]) -> Vec<usize> {
         .collect()
 }
 
-/// The one node that has the bridge, once there is one, which is not `old`.
+/// Waits until exactly one node has the bridge connected and that node is not `old`. Returns its index.
 async fn keeper(nodes: &[Broker], old: Option<usize>) -> Result<usize> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -65,7 +65,7 @@ async fn keeper(nodes: &[Broker], old: Option<usize>) -> Result<usize> {
     }
 }
 
-/// Publishes a last message. While a group of replicas has no leader, clients are sent away.
+/// Publishes the "end" message, retrying because clients are disconnected while a Raft group has no leader.
 async fn publish_last(address: SocketAddr) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -91,12 +91,12 @@ async fn another_node_takes_a_bridge_over() -> Result<()> {
     for payload in &payloads {
         publisher.publish(&Publish::new("a", payload).qos(2)).await?;
     }
-    // Some of them are on their way.
+    // Kill the bridge's node while some messages are still in flight.
     nodes[keeping].server.signal(Signal::KILL)?;
     keeper(&nodes, Some(keeping)).await?;
     publish_last(nodes[other].address()?).await?;
     assert_eq!(there.take_until("end").await?, payloads);
-    // The other way as well, through the session that the peer has for all nodes.
+    // The inbound direction works too, because all nodes share one session at the peer.
     let mut here = Login::v5("s").connect(nodes[other].address()?).await?;
     here.subscribe("a", 2).await?;
     let mut publisher = Login::v5("p").connect(mosquitto.address()).await?;

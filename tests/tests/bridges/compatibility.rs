@@ -1,4 +1,4 @@
-//! Peers with restrictions, and the life of a connection.
+//! Bridges to peers that restrict MQTT features, and the connection lifecycle.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

@@ -8,7 +8,7 @@ use mainstem_tests::mqtt::Publish;
 
 use crate::peer::{Mosquitto, passes, send, start_connected, subscriber};
 
-/// The exit code, standard output and standard error.
+/// Runs the converter on a mosquitto configuration. Returns its exit code, stdout and stderr.
 fn convert(config: &str) -> Result<(Option<i32>, String, String)> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, config)?;

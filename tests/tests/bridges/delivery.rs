@@ -1,4 +1,4 @@
-//! Nothing acknowledged is lost, and an undeliverable message stops no other.
+//! Bridges lose no acknowledged message, and an undeliverable message does not block later ones.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn numbered(count: u64, qos: u8) -> impl Iterator<Item = Publish> {
         .map(move |payload| Publish::new("a", payload).qos(qos))
 }
 
-/// The headers and payload of a message that was set aside.
+/// Returns the headers and payload of message `seq` in the stream of undeliverable messages.
 async fn undeliverable(broker: &Broker, seq: u64) -> Result<String> {
     let got = Api::open(&broker.server)
         .await?

@@ -1,4 +1,4 @@
-//! Who the bridge is to its peer.
+//! A bridge's identity: credentials, client certificate, state topic and local account.
 
 use std::process::Command;
 
@@ -55,7 +55,7 @@ async fn the_peer_sees_a_certificate() -> Result<()> {
             file("ca.pem")
         )
     };
-    // Without one it is not let in.
+    // Without a client certificate, the peer refuses the bridge.
     let stranger = Broker::start_with(&bridge(mosquitto.address(), &keys(""), "{filter: a}"))?;
     stranger.server.await_log("bridge b has no connection")?;
     let shown = format!(", cert_file: {cert_file:?}, key_file: {key_file:?}");
@@ -75,7 +75,7 @@ async fn the_peer_knows_whether_the_bridge_is_there() -> Result<()> {
     let mut broker = start_connected(&bridge(mosquitto.address(), keys, "{filter: a}")).await?;
     let mut watcher = subscriber(mosquitto.address(), "bridges/b").await?;
     assert_eq!(watcher.take().await?.said(), "1");
-    // Killed, and then asked to stop.
+    // The state must drop to "0" both after a kill and after a clean shutdown.
     broker.crash()?;
     assert_eq!(watcher.take().await?.said(), "0");
     assert_eq!(watcher.take().await?.said(), "1");

@@ -1,4 +1,4 @@
-//! Nothing goes round and round.
+//! Loop prevention for bridges.
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Login, Publish};
@@ -30,11 +30,11 @@ async fn a_bridge_of_both_ways_brings_nothing_back() -> Result<()> {
                 let payload = format!("{number}{qos}");
                 publisher.publish(&Publish::new("a/b", payload).qos(qos)).await?;
             }
-            // It goes there and, if anything does, back.
+            // This end marker crosses the bridge after the messages, so any echo of them would show up.
             publisher.publish(&Publish::new("a/b", "end").qos(2)).await?;
             for subscriber in &mut subscribers {
                 let mut got = subscriber.take_until("end").await?;
-                // Live messages overtake stored ones.
+                // Sort, because QoS 0 messages can overtake stored ones.
                 got.sort();
                 assert_eq!(got, [0, 1, 2].map(|qos| format!("{number}{qos}")), "{version}");
             }
@@ -62,7 +62,7 @@ async fn two_bridges_that_cross_do_not_go_on_for_ever() -> Result<()> {
         publisher.publish(&Publish::new("a", payload).qos(1)).await?;
     }
     assert_eq!(watcher.take_until("end").await?, ["1", "2"]);
-    // Each message is back once, and goes no further.
+    // Each message returns to its origin once, and is not forwarded again.
     watch::until(&other.server, "/bridgez", |seen| {
         bridges(seen)[0]["out"]["messages"] == 3 && bridges(seen)[0]["waiting"] == 0
     })

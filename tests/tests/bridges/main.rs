@@ -1,8 +1,8 @@
-//! Bridges to mosquitto, and to another broker of ours.
+//! MQTT bridges to mosquitto and to another Mainstem broker.
 
 mod away;
 mod cluster;
-#[allow(dead_code)] // it has more than these tests use
+#[allow(dead_code)] // these tests use only part of the module
 #[path = "../common/mod.rs"]
 mod common;
 mod compatibility;

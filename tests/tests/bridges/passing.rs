@@ -1,4 +1,4 @@
-//! What goes over a bridge, and how it arrives.
+//! Topic selection and remapping by bridges, and the properties that forwarded messages keep.
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
@@ -36,7 +36,7 @@ async fn each_way_has_its_topics() -> Result<()> {
             );
             assert_eq!(there.take().await?.topic, "b/x");
         }
-        // Neither way has these.
+        // `a/#` is outbound only, so this message must not come in.
         from_there.publish(&Publish::new("a/x", "stays").qos(1)).await?;
         from_there.publish(&Publish::new("b/end", "end").qos(1)).await?;
         assert_eq!(here.take().await?.said(), "end");
@@ -92,7 +92,7 @@ async fn what_was_retained_before_goes_over_once() -> Result<()> {
         here.publish(&Publish::new(topic, payload).qos(1).retained())
             .await?;
     }
-    // The bridge comes with a restart.
+    // Add the bridge to the configuration and restart.
     let file = broker.server.folder().join("mainstem.yaml");
     std::fs::write(file, bridge(mosquitto.address(), "", "{filter: \"t/#\"}"))?;
     broker.crash()?;

@@ -1,4 +1,4 @@
-//! What bridges connect: mosquitto, and brokers of ours.
+//! Helpers that start and query the two ends of a bridge: mosquitto and Mainstem.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::proxy::Proxy;
 
-/// A mosquitto that stays at its port.
+/// A mosquitto process that keeps its port across restarts.
 pub struct Mosquitto {
     pub server: Server,
     port: u16,
@@ -25,7 +25,7 @@ impl Mosquitto {
         Self::start_with("allow_anonymous true")
     }
 
-    /// With these lines behind its listener.
+    /// Starts mosquitto with `lines` appended after its `listener` option. `$DIR` expands to its directory.
     pub fn start_with(lines: &str) -> Result<Self> {
         let port = free_base(&[0])?;
         let launch = Launch::program(&program()?, " running")?;
@@ -45,9 +45,10 @@ impl Mosquitto {
         (Ipv4Addr::LOCALHOST, self.port).into()
     }
 
-    /// Ends it; what it has stays in its folder.
+    /// Stops mosquitto cleanly, so that it persists its state.
     pub fn stop(&mut self) -> Result<()> {
-        // It says that it runs a moment before it does, and forgets a signal that comes in between.
+        // Complete a CONNECT first: mosquitto logs "running" slightly early, and ignores a signal that arrives before it really
+        // runs.
         let mut client = TcpStream::connect(self.address())?;
         client.set_read_timeout(Some(PATIENCE))?;
         client.write_all(b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01x")?;
@@ -56,7 +57,7 @@ impl Mosquitto {
         self.server.await_exit().map(drop)
     }
 
-    /// Kills and restarts it, so that it has only what it last saved.
+    /// Kills and restarts mosquitto, which loses all state that it has not persisted.
     pub fn crash(&mut self) -> Result<()> {
         self.server.signal(Signal::KILL)?;
         self.server.await_exit()?;
@@ -69,7 +70,7 @@ impl Mosquitto {
     }
 }
 
-/// Debian has it where only root looks for programs.
+/// Finds mosquitto on `PATH` or in `/usr/sbin`, where Debian installs it.
 fn program() -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
@@ -79,12 +80,12 @@ fn program() -> Result<PathBuf> {
         .context("no mosquitto: run `make clients`, or install it")
 }
 
-/// A bridge `b` to this address, with these keys and topics.
+/// Renders the YAML for a bridge named `b`, with extra settings `keys` and the topic list `topics`.
 pub fn bridge(address: SocketAddr, keys: &str, topics: &str) -> String {
     format!("bridges:\n  - {{name: b, address: \"{address}\", {keys} topics: [{topics}]}}\n")
 }
 
-/// Starts a broker of ours, and waits until all its bridges are connected.
+/// Starts a Mainstem broker and waits until all its bridges are connected.
 pub async fn start_connected(yaml: &str) -> Result<Broker> {
     let broker = Broker::start_with(yaml)?;
     until_connected(&broker).await?;
@@ -103,14 +104,14 @@ pub fn bridges(bridgez: &Value) -> Vec<Value> {
     bridgez["bridges"].as_array().cloned().unwrap_or_default()
 }
 
-/// A client that gets all messages of these topics.
+/// Connects a client and subscribes it to `filter` with QoS 2.
 pub async fn subscriber(address: SocketAddr, filter: &str) -> Result<Wire> {
     let mut wire = Login::v5(&format!("sub-{filter}")).connect(address).await?;
     wire.subscribe(filter, 2).await?;
     Ok(wire)
 }
 
-/// Publishes from a client of its own, and returns when the broker has processed the messages.
+/// Publishes from a new connection, and waits until the broker has processed the messages.
 pub async fn send(address: SocketAddr, messages: impl IntoIterator<Item = Publish>) -> Result<()> {
     let mut wire = Login::v5("sender").connect(address).await?;
     for message in messages {
@@ -177,7 +178,7 @@ impl Pair {
         })
     }
 
-    /// The local and the remote address.
+    /// Returns the addresses of the local and the remote broker.
     pub fn sides(&self) -> Result<[SocketAddr; 2]> {
         Ok([self.broker.address()?, self.mosquitto.address()])
     }

@@ -1,4 +1,5 @@
-//! An MQTT proxy that can be cut and can rewrite packets. While down, it accepts and closes connections, as a load balancer does.
+//! An MQTT proxy that can simulate outages and rewrite packets. While down, it accepts and closes connections, as a load
+//! balancer does.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// Gets the type and body of each packet. Returning false closes the connection.
+/// Callback for each packet's type and mutable body. Returning false closes the connection.
 type Hook = dyn Fn(u8, &mut [u8]) -> bool + Send + Sync;
 
 pub struct Proxy {
@@ -55,7 +56,7 @@ impl Proxy {
         Ok(proxy)
     }
 
-    /// Returns when all connections are closed.
+    /// Takes the proxy down, and waits until all its connections are closed.
     pub async fn cut(&self) {
         self.is_up.send_replace(false);
         self.is_up.closed().await;

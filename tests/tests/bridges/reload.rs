@@ -1,4 +1,4 @@
-//! SIGHUP, and what operators see.
+//! Reloading bridges with SIGHUP, and listing them with the CLI.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -34,7 +34,7 @@ fn reload(broker: &Broker, yaml: &str) -> Result<()> {
     broker.server.signal(Signal::HUP)
 }
 
-/// The names of all bridges, with how often each was connected.
+/// Returns each bridge's name and connection count from a `/bridgez` document.
 fn connections(seen: &Value) -> Vec<(String, u64)> {
     let one = |bridge: &Value| {
         let name = bridge["name"].as_str().unwrap_or_default().to_owned();
@@ -75,7 +75,8 @@ async fn a_reload_tries_again_what_was_given_up() -> Result<()> {
     let broker = Broker::start_with(&yaml)?;
     broker.server.await_log("bridge b stopped retrying")?;
     mosquitto.start_again()?;
-    // There are few attempts, and its log has said already that it runs.
+    // Poll until mosquitto listens: the bridge has only two attempts, and mosquitto logs "running" before it accepts
+    // connections.
     while TcpStream::connect(mosquitto.address()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -133,7 +134,7 @@ async fn a_new_filter_does_not_wait_for_the_backlog() -> Result<()> {
             &bridge(proxy.address, keys, "{filter: a}, {filter: added}"),
         )?;
         until_status(&broker, "/connections", 2).await?;
-        // The wait for the backlog begins with a ping.
+        // The bridge sends PINGREQ when it starts waiting for the backlog, so the SUBSCRIBE must come before that.
         let is_subscribed_first = packets
             .try_iter()
             .skip(1)

@@ -18,7 +18,7 @@ const PUBCOMP: u8 = 7;
 const SUBSCRIBE: u8 = 8;
 const UNSUBSCRIBE: u8 = 10;
 const PINGREQ: u8 = 12;
-/// Stands for the SUBSCRIBE of the snapshot connection, which has QoS 0.
+/// Pseudo packet type for the snapshot connection's SUBSCRIBE, which is recognized by its QoS 0.
 const READ: u8 = 0;
 const V3: &str = "version: 3.1.1,";
 const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";
@@ -55,7 +55,7 @@ async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> 
     )?;
     broker.crash()?;
     until_connected(&broker).await?;
-    // The wait for the backlog begins with a ping.
+    // The bridge sends PINGREQ when it starts waiting for the backlog, so the filter changes must come before that.
     let requests: Vec<_> = packets
         .try_iter()
         .skip(1)
@@ -67,8 +67,11 @@ async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> 
     Ok(())
 }
 
-/// Repeats and then changes a value at the peer, just before the last of these packets of the second connection gets there.
-/// A `burst` of other messages goes first, into the peer's `window`.
+/// Checks that a republished retained value is delivered when it races with the bridge's resubscription.
+///
+/// After the reconnect, the proxy waits for the sequence `packets`. Just before forwarding the last one, it publishes `burst`
+/// other messages, the same value again, and then a new value. `window` is the peer's in-flight limit. With `is_deleted`, the
+/// retained value is cleared during the outage.
 async fn repeats_before(
     keys: &str,
     packets: &[u8],
@@ -103,7 +106,8 @@ async fn repeats_before(
     })?;
     send(there, [value("same")]).await?;
     let broker = start_connected(&bridge(proxy.address, keys, TOPICS)).await?;
-    // A redelivery would prove the filter, and the SUBSCRIBE that the hook waits for would not come.
+    // Wait until nothing is in flight. A redelivery would show the bridge that its subscription still exists, so it would skip
+    // the SUBSCRIBE that the hook waits for.
     send(there, [Publish::new("in/probe", "m").qos(2)]).await?;
     tokio::time::timeout(PATIENCE, completed.wait_for(|count| *count == 2)).await??;
     let mut reader = subscriber(broker.address()?, "in/a").await?;
@@ -112,7 +116,8 @@ async fn repeats_before(
     send(there, is_deleted.then(|| value("").qos(0))).await?;
     proxy.restore();
     assert_eq!(reader.take_until("other").await?, ["same"]);
-    // A SUBSCRIBE that meets a full window may bring the stored value too.
+    // If the SUBSCRIBE arrives while the peer's window is full, the retained value may be delivered again, so skip the duplicate
+    // check.
     if burst + 2 < window || packets.contains(&READ) {
         send(there, [Publish::new("in/a", "end").qos(2)]).await?;
         assert_eq!(reader.take().await?.said(), "end");

@@ -12,13 +12,13 @@ use mainstem_tests::watch::ASK_INTERVAL;
 use crate::peer::{Pair, passes, retained, send, subscriber, until_status};
 
 const TOPICS: &str = "{filter: \"out/#\", direction: out, qos: 2}, {filter: \"in/#\", direction: in, qos: 2}, {filter: \"both/#\", qos: 2}";
-/// Topic prefixes, and the side that writes to them.
+/// Topic prefixes, each with the side that writes to it (0 local, 1 remote).
 const WRITERS: [(&str, usize); 4] = [("out", 0), ("in", 1), ("both/here", 0), ("both/there", 1)];
 
 struct Model {
     pair: Pair,
     values: BTreeMap<String, String>,
-    /// The filters of a remote session take a row too.
+    /// Whether the bridge keeps a session at the peer. Its filter list takes one more row in `$MQTT_bridges`.
     has_session: bool,
 }
 
@@ -65,7 +65,8 @@ impl Model {
         }
     }
 
-    /// Returns when all earlier changes are recorded. A deleted topic loses its row at a checkpoint, and a repair takes three.
+    /// Waits until the bridge has persisted all earlier changes. Creates and deletes a marker topic three times: a deleted
+    /// topic's row disappears only at a checkpoint, and a repair needs three checkpoints.
     async fn checkpoint(&mut self) -> Result<()> {
         let mut api = Api::open(&self.pair.broker.server).await?;
         for payload in ["marker", ""].repeat(3) {
@@ -239,7 +240,7 @@ async fn resend_retained_restores_what_a_peer_lost_in_a_crash() -> Result<()> {
         if restarts {
             model.pair.broker.crash()?;
         }
-        // Queued changes still apply, as do all changes of remote clients' values.
+        // Changes that the peer queued still apply, as do all changes to values that remote clients wrote.
         model.set(1, "both/command", "", 1).await?;
         model.set(1, "both/there/a", "changed", 0).await?;
         model.pair.proxy.restore();

@@ -1,4 +1,4 @@
-//! The second connection, which reads the peer's retained values.
+//! The bridge's snapshot connection: a second connection that reads the peer's retained values.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ async fn more_values_than_the_peer_queues_arrive_once() -> Result<()> {
             topics.insert(reader.take().await?.topic);
         }
         proxy.cut().await;
-        // Deletions are reconciled last.
+        // Deletions are reconciled last, so this one marks the end of the snapshot.
         send(there, [value(0, "")]).await?;
         proxy.restore();
         reader.take_until("").await?;
@@ -65,7 +65,7 @@ async fn repeats_after_outage(pair: &Pair) -> Result<usize> {
     pair.proxy.restore();
     let mut got = reader.take_until("").await?;
     let repeats = got.extract_if(.., |payload| payload == "same").count();
-    // Messages of different QoS have no order.
+    // Sort, because messages of different QoS are not ordered.
     got.sort();
     assert_eq!(got, ["new", "queued"]);
     Ok(repeats)
@@ -153,8 +153,8 @@ async fn values_converge_if_the_second_connection_is_refused_or_off() -> Result<
     Ok(())
 }
 
-/// Cuts the link while the bridge reads a new two-way topic back, and changes the value in the outage. Returns what a local subscriber
-/// gets after that change.
+/// Drops the connection while the bridge reads back a new bidirectional topic, and changes the value during the outage. Returns
+/// the payloads that a local subscriber receives after that change.
 async fn echoes_of_interrupted_probe(keys: &str) -> Result<Vec<String>> {
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
     let (there, copies) = (mosquitto.address(), AtomicUsize::new(0));
@@ -234,7 +234,7 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
     .enumerate()
     {
         passes(there, "in/probe", broker.address()?).await?;
-        // A redelivery of that message would prove the large filter.
+        // Flush the probe with other traffic. Its redelivery would show the bridge that the large filter is still subscribed.
         for _ in 0..3 {
             passes(there, "busy", broker.address()?).await?;
         }
@@ -242,7 +242,7 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
         std::fs::write(broker.server.folder().join("mainstem.yaml"), config(qos))?;
         broker.crash()?;
         if is_emptied {
-            // What a CONNECT with a lost CONNACK leaves on a peer that had lost the session.
+            // Leave an empty session, as a CONNECT whose CONNACK is lost does on a peer that had lost the old session.
             Login::v5("site").connect(there).await?;
             Login::v5("site").keeping().connect(there).await?;
         }

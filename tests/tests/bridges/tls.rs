@@ -1,4 +1,4 @@
-//! Certificates as devices have them: each kind connects, and its forgery does not.
+//! Bridge TLS with the kinds of certificates that devices use: valid ones connect, and forged ones are refused.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 
 use crate::peer::{Mosquitto, bridge};
 
-/// Without extensions, OpenSSL before 3.2 issues X.509 version 1.
+/// Script that generates the test certificates. Without extensions, OpenSSL before 3.2 issues X.509 version 1.
 const CERTIFICATES: &str = r#"
 key="-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 own() { openssl req -x509 $key -keyout $1.key -out $1.crt -subj /CN=$2 ${3:+-addext "$3"}; }
@@ -30,7 +30,8 @@ sign named localhost ca subjectAltName=DNS:other; sign escaped localhost limited
 sign expired localhost ca "" 0
 "#;
 
-/// The error of the first attempt; empty if it connects.
+/// Starts a bridge that trusts `trusted` against a peer with the certificate `server`. Returns the connection error, or an empty
+/// string on success.
 async fn attempt(directory: &Path, server: &str, trusted: &str) -> Result<String> {
     let at = directory.display();
     let mosquitto = Mosquitto::start_with(&format!(

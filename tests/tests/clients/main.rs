@@ -1,4 +1,4 @@
-//! The official client libraries and the official command line against the broker.
+//! Tests with the official NATS client libraries and the `nats` CLI.
 
 mod go;
 mod natscli;

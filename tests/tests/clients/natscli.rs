@@ -1,4 +1,4 @@
-//! The official command line does with a cluster what it does with one of nats-server.
+//! The official `nats` CLI inspects and manages a cluster as it would a nats-server cluster.
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::clients::natscli;
@@ -6,14 +6,14 @@ use mainstem_tests::cluster::Cluster;
 use mainstem_tests::operator::{publish, run, status, until, until_spread};
 use serde_json::Value;
 
-/// Who runs a command.
+/// User that a command logs in as: the default one, or the system user.
 #[derive(Clone, Copy)]
 enum By {
     Client,
     Operator,
 }
 
-/// Runs `nats` against the first node. What it says.
+/// Runs `nats` against the first node, and returns its stdout followed by its stderr.
 fn nats(cluster: &Cluster, by: By, line: &str) -> Result<String> {
     let url = cluster.urls()?.swap_remove(0);
     let mut command = natscli(&url)?;
@@ -27,7 +27,7 @@ fn nats(cluster: &Cluster, by: By, line: &str) -> Result<String> {
     Ok(said)
 }
 
-/// What `nats` says has all of this.
+/// Runs `nats` and requires its output to contain every string in `wanted`.
 fn says(cluster: &Cluster, by: By, line: &str, wanted: &[&str]) -> Result<()> {
     let said = nats(cluster, by, line)?;
     for wanted in wanted {
@@ -36,7 +36,7 @@ fn says(cluster: &Cluster, by: By, line: &str, wanted: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// The nodes that have the stream `s`, its leader first.
+/// Returns the names of the nodes that host stream `s`, leader first.
 fn nodes_of_stream(cluster: &Cluster) -> Result<Vec<String>> {
     let info: Value = serde_json::from_str(&nats(cluster, By::Client, "stream info s --json")?)?;
     let leader = info["cluster"]["leader"].as_str().context("a leader")?;
@@ -51,7 +51,7 @@ async fn an_operator_looks_at_a_cluster_and_changes_it() -> Result<()> {
         publish(cluster, 0, "a", 3).await?;
         nats(cluster, By::Client, "consumer add s c --pull --defaults")?;
         let all = ["n0", "n1", "n2", "n3"];
-        // Reports are samples: links, leaders and followers of a new cluster are still settling.
+        // Retry each report, because a new cluster's links, leaders and followers are still changing.
         for line in ["server list 4", "server report jetstream", "server report health"] {
             until(line, async || says(cluster, By::Operator, line, &all).map(Some)).await?;
         }
@@ -110,7 +110,7 @@ async fn an_operator_looks_at_a_cluster_and_changes_it() -> Result<()> {
         })
         .await?;
 
-        // natscli removes no node that leads the names, and the first one is asked.
+        // Remove neither the metadata leader, which natscli refuses to remove, nor n0, which serves the commands.
         let leader = status(cluster, 0)?["leader"].clone();
         let leaving = all[1..].iter().find(|name| leader != **name).context("a node")?;
         nats(

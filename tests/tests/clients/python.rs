@@ -1,4 +1,4 @@
-//! The official client nats.py works with our broker: messages, streams, buckets, and data that outlives a restart.
+//! Checks with the official Python client, nats.py: messaging, streams, buckets, and persistence across restarts.
 
 use mainstem_tests::clients::{Client, check, check_restart};
 use mainstem_tests::server::Signal;

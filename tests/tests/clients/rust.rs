@@ -1,4 +1,4 @@
-//! The official client async-nats exchanges messages with our broker: the checks of `tests/clients/README.md`.
+//! Core NATS checks of `tests/clients/README.md`, with the official Rust client async-nats.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A broker, a client, and what the client said of its connection.
+/// A broker, a connected client, and the client's connection events.
 struct Bench {
     client: Client,
     events: mpsc::Receiver<Event>,
@@ -39,7 +39,7 @@ impl Bench {
         })
     }
 
-    /// Nothing but the connection's start was reported.
+    /// Asserts that the client reported no event other than `Connected`.
     fn assert_steady(mut self) -> Result<()> {
         while let Ok(event) = self.events.try_recv() {
             ensure!(event == Event::Connected, "{event}\n{}", self.server.log());
@@ -58,7 +58,8 @@ async fn gather(subscriber: &mut Subscriber, count: usize) -> Result<Vec<Bytes>>
     Ok(payloads)
 }
 
-/// Returns once the broker has done all that the client sent before. (`flush` only empties the client's buffer.)
+/// Waits until the broker has processed everything the client sent. `flush` is not enough, because it only empties the client's
+/// buffer.
 async fn round_trip(client: &Client) -> Result<()> {
     let answer = timeout(PATIENCE, client.request("nobody", "".into())).await?;
     ensure!(answer.is_err(), "somebody answered");

@@ -1,4 +1,4 @@
-//! The official client async-nats uses buckets of our broker: the checks of `tests/clients/README.md`.
+//! Key-value checks of `tests/clients/README.md`, with the official Rust client async-nats.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! The official client async-nats uses streams, consumers and buckets of our broker: the checks of
-//! `tests/clients/README.md`.
+//! JetStream checks of `tests/clients/README.md`, with the official Rust client async-nats.
 
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
     range.map(|number| number.to_string()).collect()
 }
 
-/// A stream with the messages `0`, `1`, ..., all of them acknowledged.
+/// Creates a stream and publishes the payloads `0` to `count - 1`, waiting for each PubAck.
 async fn fill(context: &Context, name: &str, count: usize) -> Result<jetstream::stream::Stream> {
     let stream = context.create_stream(named(name)).await?;
     for number in 0..count {
@@ -156,7 +155,7 @@ async fn pull_and_acknowledge() -> Result<()> {
     for (message, kind) in [(&first[1], AckKind::Nak(None)), (&first[2], AckKind::Term)] {
         message.ack_with(kind).await.map_err(anyhow::Error::from_boxed)?;
     }
-    // The fourth message is not answered. Two are new.
+    // Leave the fourth message unacknowledged until `ack_wait` expires. Two more have not been delivered yet.
     tokio::time::sleep(Duration::from_millis(3500)).await;
     let mut second = texts(&fetch(&consumer, 10).await?);
     second.sort();

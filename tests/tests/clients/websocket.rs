@@ -18,12 +18,12 @@ use tokio_tungstenite::{WebSocketStream, client_async};
 const CONFIG: &str = "websocket { listen: \"127.0.0.1:-1\", no_tls: true, compression: true }";
 const CONNECT: &str = "CONNECT {\"verbose\":false,\"headers\":true,\"protocol\":1}\r\nPING\r\n";
 
-/// The bytes of the protocol that came in messages of a WebSocket, until they end as wanted.
+/// Buffer of NATS protocol bytes reassembled from WebSocket messages.
 #[derive(Default)]
 struct Inbox(Vec<u8>);
 
 impl Inbox {
-    /// Takes everything up to and including `end` out, once it is there.
+    /// Removes and returns the bytes up to and including `end`; `None` if `end` has not arrived yet.
     fn take_to(&mut self, end: &[u8]) -> Option<Vec<u8>> {
         let at = self.0.windows(end.len()).position(|window| window == end)?;
         let rest = self.0.split_off(at + end.len());
@@ -79,7 +79,7 @@ impl Plain {
         }
     }
 
-    /// The code that the server closes with; what it says before is skipped.
+    /// Returns the code of the server's close frame, skipping earlier messages.
     async fn close_code(&mut self) -> Result<CloseCode> {
         loop {
             if let Message::Close(frame) = self.next().await? {
@@ -96,7 +96,7 @@ async fn tcp_subscriber(address: SocketAddr, subject: &str) -> Result<Wire<TcpSt
     Ok(wire)
 }
 
-/// Bytes that compress somewhat, and that no part of the protocol looks like.
+/// Generates `size` moderately compressible bytes that do not resemble protocol commands.
 fn payload(size: usize) -> Vec<u8> {
     (0..size)
         .map(|at| (at / 3 % 251) as u8 ^ (at / 1000) as u8)
@@ -110,7 +110,7 @@ async fn messages_of_every_size_pass_both_ways() -> Result<()> {
     let mut ws = Plain::login(&server).await?;
     ws.send("SUB to.ws 1\r\nPING\r\n").await?;
     ws.read_to(b"PONG\r\n").await?;
-    // Around the edges of a frame's length fields, and the largest that there may be.
+    // Sizes at the boundaries of the frame length encodings, and the maximum payload.
     for size in [0, 1, 125, 126, 127, 4096, 65_535, 65_536, 65_537, 1 << 20] {
         let body = payload(size);
         ws.send(publication("to.tcp", &body)).await?;
@@ -194,7 +194,7 @@ async fn the_server_closes_with_a_code() -> Result<()> {
     Ok(())
 }
 
-/// A client with compression, spoken by hand.
+/// A client with permessage-deflate that encodes its own WebSocket frames.
 struct Deflating {
     stream: TcpStream,
     inbox: Inbox,
@@ -205,7 +205,7 @@ const COMPRESSED: u8 = 0xc2;
 const BINARY: u8 = 0x82;
 const MASKED: u8 = 0x80;
 const MASK: [u8; 4] = [0x5a, 0xa5, 0x3c, 0xc3];
-/// What a compressor writes at a flush, and a message leaves out (RFC 7692, 7.2.1).
+/// Trailer of a DEFLATE sync flush, which is stripped from each message (RFC 7692, 7.2.1).
 const FLUSH_MARK: &[u8] = &[0, 0, 0xff, 0xff];
 
 impl Deflating {
@@ -256,7 +256,7 @@ impl Deflating {
         Ok(self.stream.write_all(&frame).await?)
     }
 
-    /// Reads one frame; says whether it was compressed.
+    /// Reads one frame, and returns whether it was compressed.
     async fn receive(&mut self) -> Result<bool> {
         let kind = self.stream.read_u8().await?;
         let len = match self.stream.read_u8().await? {
@@ -274,7 +274,7 @@ impl Deflating {
         Ok(kind == COMPRESSED)
     }
 
-    /// Reads up to and including `end`; says whether any frame was compressed.
+    /// Reads up to and including `end`. Also returns whether any frame was compressed.
     async fn read_to(&mut self, end: &[u8]) -> Result<(Vec<u8>, bool)> {
         let mut compressed = false;
         loop {
@@ -340,7 +340,7 @@ async fn a_compressed_message_that_is_a_bomb_ends_only_its_connection() -> Resul
     let mut tcp = tcp_subscriber(server.nats_address()?, "a").await?;
     let mut bomb = Deflating::login(&server).await?;
     let before = mainstem_tests::watch::memory(&server)?.resident;
-    // One command without an end, of 256 MiB; on the wire some 250 KiB.
+    // A single unterminated command of 256 MiB, about 250 KiB when compressed.
     let mut line = b"PUB a ".to_vec();
     line.resize(256 << 20, b' ');
     drop(bomb.send(line).await);

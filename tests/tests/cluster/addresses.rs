@@ -1,4 +1,4 @@
-//! How nodes reach each other, and where they send clients.
+//! Tests of the addresses that nodes use for each other and advertise to clients.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -8,13 +8,13 @@ use mainstem_tests::watch;
 use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
 
-/// Nodes that listen on all addresses are reached by the host that the others were told.
+/// Checks that nodes listening on a wildcard address are reachable through `host`, as given in their peers' routes.
 async fn anywhere(host: &str) -> Result<()> {
     let cluster = Cluster::start_anywhere(3, host).await?;
     let test = async {
         let config = json!({"subjects": ["s"], "num_replicas": 3});
         cluster.create_stream(0, "s", config).await?;
-        // All addresses are those of both families, where the machine has both.
+        // The wildcard address covers both IPv4 and IPv6 if the host has both.
         if TcpListener::bind("[::1]:0").is_ok() {
             TcpStream::connect(("::1", cluster.peer_address(0).port()))?;
         }
@@ -22,7 +22,7 @@ async fn anywhere(host: &str) -> Result<()> {
             let is_linked = |routez: &Value| routez["num_routes"] == 2;
             let routez = watch::until(cluster.node(number), "/routez", is_linked).await?;
             for route in routez["routes"].as_array().into_iter().flatten() {
-                // Who came first is known by where it came from.
+                // A peer that dialed first is listed under its source address.
                 ensure!(route["ip"] == host || route["ip"] == "127.0.0.1", "{route}");
             }
         }
@@ -57,7 +57,7 @@ async fn clients_are_told_of_nodes_that_want_it() -> Result<()> {
         client.send("SUB x 1\r\n").await?;
         client.round_trip().await?;
         for number in 0..2 {
-            // A node says where clients reach it before it says what they want.
+            // A node sends its client URLs before its subscription interest, so waiting for the interest covers both.
             let wants = |route: &Value| route["remote_name"] == "n2" && route["subscriptions"] != 0;
             watch::until(cluster.node(number), "/routez", |routez| {
                 routez["routes"]

@@ -1,4 +1,4 @@
-//! Core messages go between nodes whatever becomes of streams.
+//! Tests that core NATS messages are routed between nodes even when streams are unavailable.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use mainstem_tests::wire::Wire;
 use serde_json::json;
 use tokio::time::timeout;
 
-/// Other nodes hear of a subscription a moment after its own: time between two tries.
+/// Delay between publish attempts while subscription interest propagates to other nodes.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Returns when a message that is published at one node reaches the other one.
+/// Waits until a message published on `from` reaches a subscriber on `to`.
 async fn reaches(from: &Server, to: &Server) -> Result<()> {
     let mut subscriber = Wire::login(to.nats_address()?, "").await?;
     subscriber.send("SUB news 1\r\n").await?;

@@ -1,4 +1,4 @@
-//! One of three nodes loses something of what it held: it says so, begins anew under another number, and is as good as before.
+//! Tests of storage damage on one of three nodes. The node logs the damage, rejoins with a new node ID and recovers all data.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
@@ -20,7 +20,7 @@ fn store(cluster: &Cluster, number: usize) -> PathBuf {
     cluster.node(number).folder().join("store").join("jetstream")
 }
 
-/// Damages the first file with this ending, the larger first.
+/// Applies `corrupt` to the largest file whose name ends in `suffix`.
 fn damage(folder: &Path, ending: &str, with: impl Fn(&mut Vec<u8>)) -> Result<()> {
     let mut files = Vec::new();
     collect(folder, ending, &mut files)?;
@@ -57,8 +57,8 @@ fn cut(bytes: &mut Vec<u8>) {
     bytes.truncate(bytes.len() / 2);
 }
 
-/// Returns when a node has set its folder aside, and is taken in under another number. Until then others count the one that it
-/// was.
+/// Waits until a node has quarantined its data directory and rejoined with a new ID. Until then, its peers still count its old
+/// ID.
 async fn until_anew(cluster: &Cluster, number: usize) -> Result<()> {
     for said in ["quarantined as", "rejoined its cluster"] {
         until(&format!("n{number} logs {said:?}"), async || {
@@ -69,7 +69,7 @@ async fn until_anew(cluster: &Cluster, number: usize) -> Result<()> {
     Ok(())
 }
 
-/// A node's folder is damaged while it is down: it comes back under another number, and is as good as before.
+/// Damages a stopped node's data directory with `corrupt`, and checks that the node rejoins with a new ID and no data is lost.
 async fn damaged(hurt: impl Fn(&Path) -> Result<()>) -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 100).await?;
@@ -136,7 +136,7 @@ async fn a_folder_that_is_rolled_back_is_no_loss() -> Result<()> {
     .await
 }
 
-/// The folder is one of the latest run, of which no later start tells.
+/// The restored copy dates from the node's latest run, so no later start reveals the rollback.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_folder_that_is_rolled_back_within_a_run_is_no_loss() -> Result<()> {
     const ROUNDS: usize = 5;
@@ -164,14 +164,14 @@ async fn a_folder_that_is_rolled_back_within_a_run_is_no_loss() -> Result<()> {
                 cluster.kill(leader)?;
                 return check(cluster, away, &acknowledged).await;
             }
-            // On a busy machine another one led by then, which had not heard of the node.
+            // On a busy host, leadership may have passed to a node that does not know this follower's progress. Try again.
         }
         bail!("nobody notices that the folder is an older one")
     })
     .await
 }
 
-/// The node that leads the group of the stream `s`.
+/// Returns the index of the node that leads stream `s`.
 async fn leader(cluster: &Cluster) -> Result<usize> {
     until("somebody leads the stream", async || {
         let mut stream = context(cluster, 0).await?.get_stream("s").await?;
@@ -209,7 +209,7 @@ async fn the_first_node_is_rebuilt_by_those_that_joined_it() -> Result<()> {
         cluster.start_again(0)?;
         until_anew(cluster, 0).await?;
         until_spread(cluster, 1, &all).await?;
-        // It knows the others by itself, also after it began anew.
+        // The node remembers its peers without configured routes, even after rejoining.
         cluster.kill(0)?;
         cluster.start_again(0)?;
         until_spread(cluster, 0, &all).await?;
@@ -240,7 +240,7 @@ async fn a_node_that_began_anew_may_start_again() -> Result<()> {
     .await
 }
 
-/// More than a node remembers of what it wrote: the first of it has to be read from its files.
+/// Payload size. [`MESSAGE_COUNT`] of these exceed a node's in-memory cache, so the first ones must be read from disk.
 const LARGE: usize = 200_000;
 const MANY: u64 = 600;
 
@@ -253,8 +253,7 @@ async fn publish_many(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A disk of which some sectors can not be read any more: another node takes over what the node led, consumers go on, and the
-/// node begins anew.
+/// With unreadable disk sectors, leadership moves to another node, consumers continue, and the affected node rejoins empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_disk_can_not_read_is_no_loss() -> Result<()> {
     let errors = Errors::new()?;
@@ -279,7 +278,7 @@ async fn what_a_disk_can_not_read_is_no_loss() -> Result<()> {
             "the consumer has had all, and the folder is set aside",
             async || {
                 if !is_whole && cluster.node(leader).log().contains("quarantined as") {
-                    // The next folder is at another place of the disk.
+                    // The new data directory would occupy other sectors.
                     errors.end()?;
                     is_whole = true;
                 }
@@ -328,7 +327,7 @@ async fn what_is_damaged_while_a_node_runs_is_no_loss() -> Result<()> {
         let stream = context(cluster, 2).await?.get_stream("s").await?;
         until("the node has read what is damaged", async || {
             for sequence in 1..=MANY {
-                // It may have stopped already.
+                // The node may already have stopped.
                 drop(stream.direct_get(sequence).await);
             }
             let log = cluster.node(2).log();
@@ -352,7 +351,7 @@ async fn what_is_damaged_while_a_node_runs_is_no_loss() -> Result<()> {
     .await
 }
 
-/// Flips a byte of every 64 KiB, in place.
+/// Flips one bit every 64 KiB, in place.
 fn damage_inside(file: &Path) -> Result<()> {
     let file = std::fs::OpenOptions::new().read(true).write(true).open(file)?;
     let len = file.metadata()?.len();

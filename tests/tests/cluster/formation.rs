@@ -1,4 +1,4 @@
-//! What keeps nodes from being a cluster, which they say, and what does not.
+//! Tests of cluster formation: which configurations prevent it, and how nodes report them.
 
 use std::net::TcpListener;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::operations::{CONFIG, cluster_status};
 
-/// Where a node says that it listens for others.
+/// Log prefix of the node's cluster listen address.
 const ROUTES: &str = "Listening for route connections on ";
 
 fn config(cluster: &str, routes: &[&str], block: &str) -> String {
@@ -27,13 +27,13 @@ fn start(config: &str) -> Result<Server> {
     Launch::nats_server(&binaries::broker()?, config)?.start()
 }
 
-/// Where a node listens for others. It may be at work a moment before its log says so.
+/// Returns the node's cluster listen address. Waits for the log line, which can appear after the node is ready.
 fn routes_of(node: &Server) -> Result<String> {
     node.await_log(ROUTES)?;
     Ok(node.logged_address(ROUTES)?.to_string())
 }
 
-/// Returns when the log has a line with both.
+/// Waits for a log line that contains both strings.
 async fn line_with(node: &Server, one: &str, other: &str) -> Result<()> {
     let is_it = |line: &str| line.contains(one) && line.contains(other);
     let said = until(other, async || Ok(node.log().lines().any(is_it).then_some(()))).await;
@@ -75,7 +75,7 @@ async fn nodes_show_each_other_a_password() -> Result<()> {
     result.map(drop).map_err(|error| cluster.explain(error))
 }
 
-/// Gives the cluster of a node that is down another name.
+/// Changes the cluster name in a stopped node's configuration.
 fn rename(node: &Server, before: &str, after: &str) -> Result<()> {
     let file = node.folder().join("server.conf");
     let config = std::fs::read_to_string(&file)?;
@@ -98,7 +98,7 @@ async fn a_cluster_with_a_new_name_goes_on_with_its_streams() -> Result<()> {
         let config = json!({"subjects": ["s"], "num_replicas": 3});
         cluster.create_stream(0, "s", config).await?;
         Api::open(cluster.node(0)).await?.stored("s", "kept").await?;
-        // One after the other, as they are started again one after the other.
+        // Rename the cluster one node at a time, as in a rolling restart.
         for number in 0..3 {
             cluster.end(number, Signal::TERM)?;
             rename(cluster.node(number), "test", "proper")?;
@@ -112,7 +112,7 @@ async fn a_cluster_with_a_new_name_goes_on_with_its_streams() -> Result<()> {
             });
             there.await?;
         }
-        // From now on it is called so.
+        // The new name is persisted, so the next restart logs no rename.
         cluster.restart(1).await?;
         let log = cluster.node(1).await_log("Server is ready")?;
         ensure!(!log.contains("cluster renamed to"), "{log}");
@@ -142,7 +142,7 @@ async fn a_folder_of_another_cluster_is_not_mixed_in() -> Result<()> {
             !status.success() && log.contains("does not belong to cluster \"test\""),
             "{log}"
         );
-        // With its own name it is as it was.
+        // With its original cluster name, the node starts and still has its stream.
         std::fs::write(&file, config("mine", &[], ""))?;
         stranger.start_again()?;
         stranger.await_ready()?;

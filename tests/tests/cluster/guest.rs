@@ -1,5 +1,5 @@
-//! Nodes without JetStream: in a cluster they hand over what concerns the streams of others, and monitoring says that they have
-//! none.
+//! Tests of client-only nodes, which have JetStream disabled. They forward stream operations to their peers, and their
+//! monitoring reports no streams.
 
 use std::time::Duration;
 
@@ -13,17 +13,16 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How long one request is waited for.
 const ANSWER: Duration = Duration::from_secs(5);
-/// How long one may take that waits for a leader.
+/// Timeout for a request that the broker holds while it waits for a leader.
 const HELD: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Returns when a request is answered.
+/// Waits until the JetStream API responds.
 async fn until_served(api: &mut Api) -> Result<()> {
     let served = async {
         loop {
-            // What is on its way to a node that dies is lost: clients ask again.
+            // Requests in flight to a failing node are lost, so retry as a client would.
             if let Ok(answer) = timeout(ANSWER, api.request("$JS.API.INFO", &[], b"")).await
                 && answer?.status().is_none()
             {
@@ -63,7 +62,7 @@ async fn a_node_without_streams_serves_those_of_the_others() -> Result<()> {
                 .request(&format!("$JS.API.DIRECT.GET.{name}.{subject}"), &[], b"")
                 .await?;
             ensure!(last.payload == b"100", "{last:?}");
-            // What another node answered holds here as well.
+            // An update acknowledged by another node is already in effect on this one.
             let config = json!({"name": name, "subjects": [format!("new-{name}")], "num_replicas": replicas});
             there.done(&format!("STREAM.UPDATE.{name}"), &config).await?;
             ensure!(here.stored(&format!("new-{name}"), "x").await? == 101);
@@ -100,14 +99,14 @@ async fn a_node_without_streams_turns_to_another_one_when_one_is_gone() -> Resul
     .await
 }
 
-/// 503 without a word would mean that there is no JetStream at all.
+/// The response must be a JetStream error: a bare 503 status would mean that JetStream is not enabled at all.
 #[tokio::test]
 async fn without_a_majority_a_node_without_streams_says_what_the_others_say() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let guest = cluster.guest()?;
         let mut api = Api::open(&guest).await?;
         until_served(&mut api).await?;
-        // Whichever node it turns to, one of these rounds takes it away.
+        // Whichever peer the client-only node forwards to, one of these rounds kills it.
         for survivor in 0..2 {
             let others: Vec<usize> = (0..3).filter(|number| *number != survivor).collect();
             for number in &others {
@@ -115,7 +114,7 @@ async fn without_a_majority_a_node_without_streams_says_what_the_others_say() ->
             }
             let told = async {
                 loop {
-                    // What is on its way to a node that dies is lost.
+                    // Requests in flight to a failing node are lost.
                     if let Ok(answer) = timeout(HELD, api.request("$JS.API.INFO", &[], b"")).await {
                         let answer = answer?;
                         if answer.status().is_none() {

@@ -1,4 +1,4 @@
-//! Three nodes as one: they find each other, and what happens to one of them is survived.
+//! Smoke test of the cluster harness: three nodes form a cluster and survive a kill, restart or pause of one node.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;

@@ -1,4 +1,4 @@
-//! `nats trace`: nodes tell where a message goes, and one that is only to tell goes nowhere.
+//! Tests of `nats trace`: nodes report a message's path, and trace-only messages are not delivered.
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
@@ -7,7 +7,7 @@ use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-/// A message that has its way told to `told`.
+/// Builds an `HPUB` whose trace reports go to the subject `told`.
 fn traced(subject: &str, only: bool) -> String {
     let only = if only { "Nats-Trace-Only: true\r\n" } else { "" };
     let headers = format!("NATS/1.0\r\nNats-Trace-Dest: told\r\n{only}\r\n");
@@ -28,7 +28,7 @@ async fn report(wire: &mut Wire<TcpStream>) -> Result<Value> {
     Ok(serde_json::from_slice(&message.payload)?)
 }
 
-/// What a report says of events of this kind, without what varies, in order.
+/// Returns the report's events of type `kind`, sorted and reduced to their deterministic fields.
 fn events(report: &Value, kind: &str) -> Result<Vec<String>> {
     let all = report["events"].as_array().context("events")?;
     let told = all.iter().filter(|event| event["type"] == kind);
@@ -90,7 +90,7 @@ async fn a_message_that_only_tells_goes_nowhere() -> Result<()> {
     teller.send(request).await?;
     let info: Value = serde_json::from_slice(&teller.message().await?.payload)?;
     assert_eq!(info["state"]["messages"], 1, "{info}");
-    // A request that only tells is not done.
+    // A trace-only API request is not executed.
     teller.send(traced("$JS.API.STREAM.DELETE.S", true)).await?;
     assert_eq!(events(&report(&mut teller).await?, "si")?.len(), 1);
     teller.send(request).await?;
@@ -104,7 +104,8 @@ async fn each_node_tells_its_part() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let mut teller = subscriber(cluster.node(0), "teller", "SUB told 1\r\n").await?;
         let mut there = subscriber(cluster.node(1), "there", "SUB a.b 1\r\nSUB a.b group 2\r\n").await?;
-        // Until the other node's interest is known here, only this one tells, or not of both subscriptions there.
+        // Retry until both remote subscriptions have propagated. Before that, only the local node reports, or the remote report
+        // is incomplete.
         let (here, beyond) = loop {
             teller.send(traced("a.b", true)).await?;
             let first = report(&mut teller).await?;

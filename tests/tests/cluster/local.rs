@@ -1,5 +1,5 @@
-//! `deploy/local/cluster.sh`, which `make cluster` runs: clients need no password, an operator has one, and one signal restarts
-//! all nodes in turn.
+//! Tests `deploy/local/cluster.sh`, which `make cluster` runs: clients need no password, the operator has one, and SIGHUP
+//! triggers a rolling restart.
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use rustix::process::{Pid, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The script, and what it says.
+/// The running script and its standard output.
 struct Script {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -48,7 +48,7 @@ impl Script {
         })
     }
 
-    /// Returns when it says this.
+    /// Reads the script's output until it contains `text`.
     fn says(&mut self, what: &str) -> Result<()> {
         let mut all = String::new();
         for line in &mut self.lines {
@@ -72,7 +72,7 @@ impl Script {
         Ok(kill_process(pid, signal)?)
     }
 
-    /// `mainstem cluster status`, as the script says that an operator asks.
+    /// Runs `mainstem cluster status` with the operator credentials that the script prints.
     fn status(&self) -> Result<Value> {
         let output = Command::new(binary()?)
             .args([
@@ -106,7 +106,7 @@ impl Script {
 
 impl Drop for Script {
     fn drop(&mut self) {
-        // It ends its nodes; it may have ended already.
+        // The script stops its nodes on SIGTERM. It may already have exited.
         let _ = self.signal(Signal::TERM);
         let _ = self.child.wait();
     }
@@ -116,7 +116,7 @@ fn script() -> PathBuf {
     package_folder().join("../deploy/local/cluster.sh")
 }
 
-/// Under another name the same binary would be `nats-server`.
+/// Resolves symbolic links, because the binary acts as `nats-server` when invoked under that name.
 fn binary() -> Result<PathBuf> {
     Ok(std::fs::canonicalize(binaries::broker()?)?)
 }

@@ -1,4 +1,5 @@
-//! Clusters of real processes. One program: linking each by itself takes longer than some of the tests.
+//! Tests of multi-process clusters. They share one test binary because linking each separately takes longer than some of the
+//! tests.
 
 mod addresses;
 mod core;

@@ -1,4 +1,4 @@
-//! Streams that move between nodes while clients use them, also when nodes are killed meanwhile; and one node that grows to
+//! Tests of stream moves under client load, including a node kill during a move, and of growing one node into a cluster of
 //! three.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +20,8 @@ use tokio::time::{sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Time between two tries of what has to become true.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long a client waits for an answer, before it asks again.
 const ASK: Duration = Duration::from_secs(3);
 
 async fn connect(urls: &[String]) -> Result<Client> {
@@ -34,7 +32,7 @@ async fn connect(urls: &[String]) -> Result<Client> {
     Ok(options.connect(urls).await?)
 }
 
-/// A client at each node, which goes to another one when its own is gone.
+/// Connects one client to each node. A client fails over to another node if its own dies.
 async fn contexts(cluster: &Cluster) -> Result<Vec<Context>> {
     let (mut contexts, mut urls) = (Vec::new(), cluster.urls()?);
     for _ in 0..urls.len() {
@@ -44,7 +42,7 @@ async fn contexts(cluster: &Cluster) -> Result<Vec<Context>> {
     Ok(contexts)
 }
 
-/// Asks again until it succeeds, as a client does during an election.
+/// Retries `attempt` until it succeeds, as a client does during an election.
 async fn again<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let mut last = None;
     let trying = async {
@@ -75,7 +73,7 @@ async fn info(context: &Context, name: &str) -> Result<Info> {
     Ok(context.get_stream(name).await?.get_info().await?)
 }
 
-/// Has a stream so many replicas, and does not wait until it has moved.
+/// Sets a stream's replica count without waiting for the move to finish.
 async fn replicate(context: &Context, name: &str, replicas: usize) -> Result<()> {
     again("the update", async || {
         let mut config = info(context, name).await?.config;
@@ -98,10 +96,10 @@ async fn moved(context: &Context, name: &str, replicas: usize) -> Result<()> {
     .await
 }
 
-/// Clients at work: they publish, compare and set, and consume until they are told to stop.
+/// Background clients that publish, compare-and-set and consume until stopped.
 struct Load {
     stop: Arc<AtomicBool>,
-    /// Acknowledgements of each publisher so far.
+    /// Number of acknowledgements that each publisher has received.
     counts: Vec<Arc<AtomicU64>>,
     publishers: Vec<JoinHandle<Result<Published>>>,
     writers: Vec<JoinHandle<Result<BTreeSet<u64>>>>,
@@ -110,9 +108,9 @@ struct Load {
 
 #[derive(Default)]
 struct Published {
-    /// Sequence and payload, in the order of the acknowledgements.
+    /// Sequence and payload of each message, in acknowledgement order.
     acknowledged: Vec<(u64, String)>,
-    /// The longest time without one.
+    /// Longest interval between acknowledgements.
     longest: Duration,
 }
 
@@ -159,7 +157,7 @@ impl Load {
         })
     }
 
-    /// Waits until every publisher has got more acknowledgements.
+    /// Waits until every publisher has received 50 more acknowledgements.
     async fn go_on(&self) -> Result<()> {
         let counts = || self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         let before: Vec<u64> = counts().collect();
@@ -171,7 +169,7 @@ impl Load {
         .await
     }
 
-    /// Ends all, and checks what they saw against what the stream holds.
+    /// Stops the clients and checks their results against the stream's contents.
     async fn check(self, context: &Context, stream: &str) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         let mut expected = BTreeMap::new();
@@ -210,14 +208,14 @@ impl Load {
     }
 }
 
-/// How long streams rested, as the nodes say.
+/// Prints the log lines of completed moves, which show how long each stream was paused.
 fn print_moves(cluster: &Cluster) {
     let logs = cluster.logs();
     let moves = logs.lines().filter(|line| line.contains("stream move completed"));
     moves.for_each(|line| println!("{line}"));
 }
 
-/// Every acknowledged message is there, and no payload of a publisher twice.
+/// Checks that every acknowledged message is stored and that no publisher's payload is duplicated.
 async fn check_stored(context: &Context, name: &str, expected: &BTreeMap<u64, String>) -> Result<()> {
     let stream = again("the stream", async || Ok(context.get_stream(name).await?)).await?;
     let config = pull::OrderedConfig::default();
@@ -248,7 +246,7 @@ async fn check_stored(context: &Context, name: &str, expected: &BTreeMap<u64, St
     Ok(())
 }
 
-/// Publishes one after the other. What is not acknowledged in time is not sent again.
+/// Publishes sequentially. A message that times out is not resent.
 async fn publish(
     context: Context,
     subject: String,
@@ -269,7 +267,7 @@ async fn publish(
                 published.acknowledged.push((ack.sequence, payload));
                 count.fetch_add(1, Ordering::Relaxed);
             }
-            // Refused, or nobody knows.
+            // The publish was refused, or its outcome is unknown.
             Ok(Err(_)) => sleep(PAUSE).await,
             Err(_) => {}
         }
@@ -277,8 +275,8 @@ async fn publish(
     Ok(published)
 }
 
-/// Publishes under the condition that nobody else has since it looked. Returns the sequences of those that were acknowledged:
-/// each follows one that was looked at, and no two the same.
+/// Repeatedly reads the subject's last sequence and publishes on condition that it is unchanged. Returns the acknowledged
+/// sequences, which must be unique and greater than the sequence that was read.
 async fn compare_and_set(
     context: Context,
     stream: String,
@@ -313,7 +311,7 @@ async fn compare_and_set(
     Ok(set)
 }
 
-/// Takes messages and acknowledges each, with a confirmation. What was confirmed never comes again.
+/// Consumes with confirmed acks, and checks that no message is redelivered after its ack was confirmed.
 async fn consume(consumer: PullConsumer, stop: Arc<AtomicBool>) -> Result<BTreeSet<u64>> {
     let mut confirmed = BTreeSet::new();
     while !stop.load(Ordering::Relaxed) {
@@ -337,7 +335,7 @@ async fn consume(consumer: PullConsumer, stop: Arc<AtomicBool>) -> Result<BTreeS
     Ok(confirmed)
 }
 
-/// So many messages that a move takes a while.
+/// Publishes `count` messages of 1 KiB so that a move takes measurable time.
 async fn fill(context: &Context, subject: &str, count: usize) -> Result<()> {
     let payload = vec![b'x'; 1024];
     for _ in 0..count / 500 {
@@ -376,7 +374,7 @@ async fn a_stream_moves_while_it_is_used() -> Result<()> {
     .await
 }
 
-/// The node that says that it moves the stream.
+/// Waits for a node to log that it is moving the stream, and returns its index.
 async fn mover(cluster: &Cluster) -> Result<usize> {
     again("a move", async || {
         let moves = |number: &usize| cluster.node(*number).log().contains("moving stream");
@@ -419,7 +417,7 @@ async fn tags_say_where_a_stream_is() -> Result<()> {
         cluster.await_ready().await?;
         let mut api = Api::open(cluster.node(0)).await?;
         let config = json!({"subjects": ["s"], "placement": {"tags": ["az:2"]}});
-        // Nodes become known one after the other.
+        // Retry until the tagged node has registered.
         let made = again("the node to be known", async || {
             cluster.create_stream(1, "S", config.clone()).await
         })
@@ -440,7 +438,7 @@ async fn tags_say_where_a_stream_is() -> Result<()> {
         led_by(&mut api, "n1", 1).await?;
         let nowhere = json!({"name": "T", "subjects": ["t"], "placement": {"tags": ["az:9"]}});
         api.refused(10005, "STREAM.CREATE.T", &nowhere).await?;
-        // Another placement moves it.
+        // Changing the placement moves the stream.
         api.stored("s", "one").await?;
         let elsewhere = json!({"name": "S", "subjects": ["s"], "placement": {"tags": ["az:3"]}});
         api.done("STREAM.UPDATE.S", &elsewhere).await?;
@@ -510,7 +508,7 @@ async fn one_node_grows_to_three() -> Result<()> {
     result.map_err(|error| cluster.explain(error))
 }
 
-/// All that the node had while it was alone is there.
+/// Checks that the stream, consumer and bucket of the formerly standalone node are intact.
 async fn check_grown(context: &Context) -> Result<()> {
     again("what there was", async || {
         let info = info(context, "S").await?;

@@ -1,4 +1,4 @@
-//! Nodes that are drained, removed and replaced: what was acknowledged is there, and every group gets its replicas again.
+//! Tests of draining, removing and replacing nodes: acknowledged messages survive, and every group regains its replica count.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ async fn a_node_is_drained_under_load() -> Result<()> {
         until_spread(cluster, 0, &["n0", "n2", "n3"]).await?;
         cluster.kill(1)?;
         check(cluster, 2, &acknowledged).await?;
-        // Who led the names may have been that node.
+        // Poll, because the killed node may have been the metadata leader.
         until("n1 is drained", async || {
             let status = status(cluster, 0)?;
             let drained = status["nodes"].as_array().context("nodes")?;
@@ -73,7 +73,7 @@ async fn a_node_without_shared_streams_is_drained_of_three() -> Result<()> {
         context(cluster, 0).await?.delete_stream("s").await?;
         ordered(cluster, 0, &["drain", "n1"])?;
         ordered(cluster, 0, &["add", "n1"])?;
-        // The groups that were of no use meanwhile are there again.
+        // Groups that were unusable during the drain are restored.
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         let config = json!({"subjects": ["t.>"], "num_replicas": 3});
         cluster.create_stream(0, "t", config).await.map(drop)
@@ -86,7 +86,7 @@ async fn a_drain_that_can_not_go_on_says_so() -> Result<()> {
     run(4, async |cluster| {
         let names = status(cluster, 0)?["leader"].clone();
         let mut number = 0;
-        // Streams go to the sets of three nodes in turn, as soon as there are several.
+        // Streams are assigned round-robin to the three-node groups once several exist.
         let (spare, leaving) = until(
             "one is on all nodes but one that does not lead the names",
             async || {
@@ -109,7 +109,7 @@ async fn a_drain_that_can_not_go_on_says_so() -> Result<()> {
         .await?;
         let is_other = |number: &usize| *number != spare && leaving != format!("n{number}");
         let at = (0..4).find(is_other).context("a third")?;
-        // It is not missed yet, and is to take what the other one has.
+        // The paused node must take over the drained node's replicas, and is not yet detected as offline.
         cluster.pause(spare)?;
         ordered(cluster, at, &["drain", &leaving, "--no-wait"])?;
         let mut waiting = Waiting::start(cluster, at, &["drain", &leaving])?;
@@ -124,7 +124,7 @@ async fn a_drain_that_can_not_go_on_says_so() -> Result<()> {
     .await
 }
 
-/// A node as `mainstem cluster status` shows it.
+/// Returns a node's entry in `mainstem cluster status`.
 fn node(cluster: &Cluster, name: &str) -> Result<Value> {
     let status = status(cluster, 0)?;
     let nodes = status["nodes"].as_array().context("nodes")?;
@@ -149,12 +149,12 @@ async fn a_dead_node_is_replaced() -> Result<()> {
         let new = cluster.add()?;
         until_spread(cluster, 0, &["n0", "n1", "n3"]).await?;
         acknowledged.extend(publish(cluster, new, "with", 50).await?);
-        // The new node is as good as the one before: another may go.
+        // The new node is a full replacement, so the cluster tolerates another failure.
         cluster.kill(0)?;
         check(cluster, new, &acknowledged).await?;
         acknowledged.extend(publish(cluster, new, "after", 5).await?);
         check(cluster, 1, &acknowledged).await?;
-        // The old one may not come back.
+        // The removed node cannot rejoin.
         cluster.start_again(0)?;
         cluster.start_again(2)?;
         let log = cluster.node(2);
@@ -166,9 +166,9 @@ async fn a_dead_node_is_replaced() -> Result<()> {
     .await
 }
 
-/// Streams x, y and z, by the node that each is on.
+/// Creates the single-replica streams x, y and z, and returns their names keyed by hosting node.
 async fn one_on_each(cluster: &Cluster) -> Result<BTreeMap<String, &'static str>> {
-    // Groups are added one after the other; streams go to those that there are.
+    // Groups are created one at a time and streams go only to existing ones, so wait for all three.
     until("each node has a group of its own", async || {
         let status = status(cluster, 0)?;
         let groups = status["groups"].as_array().context("groups")?;
@@ -206,7 +206,7 @@ async fn a_stream_that_nobody_leads_is_listed_and_deleted() -> Result<()> {
             let deleted: Value = context
                 .request(format!("STREAM.DELETE.{name}"), &json!({}))
                 .await?;
-            // An answer may have come too late.
+            // An earlier attempt may have deleted the stream but timed out.
             let is_gone = deleted["error"]["err_code"] == 10059;
             Ok((is_gone || deleted["success"] == true).then_some(()))
         })
@@ -342,7 +342,7 @@ async fn what_is_in_memory_outlives_a_rolling_restart() -> Result<()> {
             let message = stream.get_raw_message(number + 1).await?;
             ensure!(message.payload == number.to_string().as_bytes(), "{message:?}");
         }
-        // All of them forget it, and it begins anew.
+        // A full cluster restart empties the memory stream and resets its sequence.
         for number in 0..3 {
             cluster.kill(number)?;
         }

@@ -1,4 +1,4 @@
-//! Three nodes as an operator sees them: monitoring, requests through the system account, and handing over the lead.
+//! Tests of operating a three-node cluster: monitoring, system account requests and leadership transfer.
 
 use std::process::Command;
 use std::time::Duration;
@@ -21,7 +21,6 @@ pub(super) const CONFIG: &str = "accounts {\n\
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Time between two tries of what has to become true.
 const PAUSE: Duration = Duration::from_millis(50);
 
 async fn start() -> Result<Cluster> {
@@ -38,12 +37,12 @@ async fn start() -> Result<Cluster> {
     for number in 0..3 {
         until_well(&cluster, number, true).await?;
     }
-    // A group that is new is handed to the member whose turn it is: after that it stays.
+    // A new group transfers leadership to its preferred leader once, and is stable afterwards.
     watch::until(cluster.node(0), "/raftz", is_settled).await?;
     Ok(cluster)
 }
 
-/// The group that has the stream is led by the member whose turn it is by the group's number.
+/// Returns whether the stream's group has its preferred leader, which is chosen round-robin by group number.
 fn is_settled(raftz: &Value) -> bool {
     let groups = raftz["$SYS"].as_object().into_iter().flatten();
     let mut used = groups.filter(|(_, group)| group["streams"] == 1);
@@ -68,7 +67,7 @@ fn is_settled(raftz: &Value) -> bool {
     })
 }
 
-/// Returns when a node says that it is well, or that it is not.
+/// Waits until the node's `/healthz` result matches `is_healthy`.
 async fn until_well(cluster: &Cluster, number: usize, is_well: bool) -> Result<()> {
     let looking = async {
         while watch::json(cluster.node(number), "/healthz").is_ok() != is_well {
@@ -85,7 +84,7 @@ async fn operator(cluster: &Cluster, number: usize) -> Result<Client> {
     Ok(options.connect(url).await?)
 }
 
-/// So many answers to one request.
+/// Sends one request and collects `count` responses.
 async fn answers(client: &Client, subject: &str, body: &str, count: usize) -> Result<Vec<Value>> {
     let inbox = client.new_inbox();
     let mut coming = client.subscribe(inbox.clone()).await?;
@@ -111,7 +110,7 @@ fn names(answers: &[Value]) -> Vec<String> {
     names
 }
 
-/// The node that leads the stream, once all agree that some other than `before` does.
+/// Waits until node 0 reports a stream leader other than `before`, and returns its name.
 async fn leader(cluster: &Cluster, before: Option<&str>) -> Result<String> {
     let looking = async {
         loop {
@@ -145,7 +144,7 @@ async fn every_node_shows_the_cluster() -> Result<()> {
         })
         .await?;
         ensure!(healthz["status"] == "ok", "{healthz}");
-        // Nodes become voters one after the other.
+        // Nodes are promoted to voters one at a time.
         let raftz = watch::until(node, "/raftz", |raftz| raftz["$SYS"]["_meta_"]["size"] == 3).await?;
         let names = &raftz["$SYS"]["_meta_"];
         ensure!(names["size"] == 3 && names["quorum_needed"] == 2, "{raftz}");
@@ -199,7 +198,7 @@ async fn the_system_account_reaches_every_node() -> Result<()> {
     let leader = answers(&client, "$SYS.REQ.SERVER.PING.JSZ", r#"{"leader_only":true}"#, 1).await?;
     let meta = &leader[0]["data"]["meta_cluster"];
     ensure!(meta["leader"] == leader[0]["server"]["name"], "{leader:?}");
-    // Other accounts have no such subjects.
+    // Other accounts cannot reach the system subjects.
     let answer = Api::open(cluster.node(0))
         .await?
         .request("$SYS.REQ.SERVER.PING", &[], b"")
@@ -254,7 +253,6 @@ async fn the_names_are_handed_over() -> Result<()> {
     Ok(())
 }
 
-/// Times that the lead is handed over.
 const HANDED_OVER: usize = 6;
 
 #[tokio::test]
@@ -264,7 +262,7 @@ async fn streams_are_created_while_the_lead_is_handed_over() -> Result<()> {
     let handing_over = async {
         let mut api = Api::open(cluster.node(0)).await?;
         for turn in 0..HANDED_OVER {
-            // Who leads neither refuses, and is asked again.
+            // Error responses are ignored: a refused step-down is requested again in a later round.
             if turn % 2 == 0 {
                 answers(&client, "$JS.API.META.LEADER.STEPDOWN", "", 1).await?;
             } else {
@@ -344,7 +342,7 @@ fn check_status_without_n2(status: &Value, survivor: &str) -> Result<()> {
 }
 
 pub(super) fn cluster_status(cluster: &Cluster) -> Result<Value> {
-    // Under another name the same binary would be `nats-server`.
+    // Resolve symbolic links, because the binary acts as `nats-server` when invoked under that name.
     let program = std::fs::canonicalize(binaries::broker()?)?;
     let url = cluster.urls()?.swap_remove(0);
     let output = Command::new(program)

@@ -1,4 +1,4 @@
-//! Whether clients should be sent to a node: once it has what it missed, and whatever happens to the others later.
+//! Tests of `/readyz`: a node becomes ready once it has caught up, and stays ready if its peers fail later.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
@@ -45,7 +45,7 @@ async fn a_node_is_ready_when_it_has_caught_up_and_stays_so_without_a_quorum() -
             "it lacks messages, and nobody is there to tell"
         );
         cluster.start_again(0)?;
-        // Where all have stopped, groups in memory begin anew when all are back.
+        // After a full cluster stop, in-memory groups restart only once all nodes are back.
         cluster.start_again(1)?;
         until(|| is_ready(cluster, 2)).await?;
         let held = watch::json(cluster.node(2), "/jsz")?;

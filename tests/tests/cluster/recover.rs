@@ -1,4 +1,4 @@
-//! Most nodes are gone for ever: the last one goes on alone, when an operator says so.
+//! Tests `mainstem cluster recover`: after a majority is permanently lost, an operator makes the last node the only voter.
 
 use std::process::Command;
 
@@ -36,7 +36,7 @@ async fn the_last_node_goes_on_alone() -> Result<()> {
         check(cluster, 2, &acknowledged).await?;
         acknowledged.extend(publish(cluster, 2, "alone", 20).await?);
 
-        // The others are a majority of the cluster that was, and get nothing of the one that is.
+        // The old nodes form a majority of the old membership, but must not disturb or join the recovered cluster.
         cluster.start_again(0)?;
         cluster.start_again(1)?;
         let removed = cluster.node(0);
@@ -52,7 +52,7 @@ async fn the_last_node_goes_on_alone() -> Result<()> {
         cluster.kill(0)?;
         cluster.kill(1)?;
 
-        // It is an order for one start; new nodes come, and all is there again.
+        // The recovery applies to one start only. New nodes can then join and replicate all data.
         cluster.kill(2)?;
         cluster.start_again(2)?;
         cluster.add()?;

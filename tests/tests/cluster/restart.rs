@@ -1,4 +1,4 @@
-//! A rolling restart under load: one node after the other stops as an operator stops it, and starts again.
+//! Tests of rolling restarts under load: each node in turn is stopped gracefully and started again.
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
@@ -20,13 +20,13 @@ async fn a_rolling_restart_loses_nothing() -> Result<()> {
             cluster.end(node, Signal::TERM)?;
             load.until_served().await?;
             cluster.start_again(node)?;
-            // The next one goes when this one can do without it.
+            // Wait until this node is healthy before stopping the next.
             until_well(cluster, node).await?;
         }
         load.until_served().await?;
         let acknowledged = load.stop().await?;
         acknowledged.check(cluster).await?;
-        // One message less, and the same check fails.
+        // Validate the check itself: it must fail once a message is deleted.
         let mut api = Api::open(cluster.node(0)).await?;
         api.done("STREAM.MSG.DELETE.S", &json!({"seq": 1})).await?;
         let error = acknowledged.check(cluster).await.err();
@@ -48,7 +48,7 @@ async fn a_node_goes_when_the_others_can_do_without_it() -> Result<()> {
         publish(&cluster, 1, "before", 1).await?;
         cluster.node(1).signal(Signal::USR2)?;
         cluster.node(1).await_log("would lose quorum without this node")?;
-        // It is needed, and takes its part.
+        // The node is needed for the quorum, so it keeps serving.
         publish(&cluster, 1, "meanwhile", 1).await?;
         cluster.start_again(2)?;
         cluster.await_exit(1)?;

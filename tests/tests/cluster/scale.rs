@@ -1,4 +1,4 @@
-//! Thread pools follow the cores, and a standalone node spreads its streams over several Raft groups.
+//! Tests that thread pools scale with the core count, and that a standalone node spreads its streams over several Raft groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -53,7 +53,7 @@ fn written_since(server: &Server, before: &BTreeMap<u32, u64>) -> Result<BTreeSe
     Ok(written.map(|(group, _)| group).collect())
 }
 
-/// Creates streams that each hold their own name.
+/// Creates streams that each hold one message, containing the stream's name.
 async fn create(server: &Server, numbers: std::ops::Range<usize>) -> Result<()> {
     let mut api = Api::open(server).await?;
     for name in numbers.map(|number| format!("s{number}")) {
@@ -107,7 +107,7 @@ async fn pools_follow_the_cores_and_their_keys() -> Result<()> {
                 .zip(sizes)
             {
                 let found = threads(&server, pool)?.len();
-                // The thread that opens the store has this name too, and so does the RocksDB timer that it starts.
+                // Two more threads have this name: the one that opens the store, and the RocksDB timer that it starts.
                 let others = if pool == "services" { 2 } else { 0 };
                 ensure!(
                     (size..=size + others).contains(&found),

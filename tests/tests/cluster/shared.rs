@@ -1,4 +1,4 @@
-//! Three nodes: what one node serves is served through any of them, also while one is gone.
+//! Tests that any node of three serves all subjects and streams, even while one node is down.
 
 use std::time::Duration;
 
@@ -13,10 +13,9 @@ use tokio::time::{sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How long something is asked for again: several times as long as one answer may take.
+/// Total time allowed for retries: several times [`REQUEST_TIMEOUT`].
 const AGAIN: Duration = Duration::from_secs(90);
 
-/// Time between two tries of what has to become true.
 const PAUSE: Duration = Duration::from_millis(20);
 
 async fn clients(cluster: &Cluster) -> Result<Vec<Client>> {
@@ -41,7 +40,7 @@ fn stream(name: &str, replicas: usize) -> Config {
     }
 }
 
-/// Asks again until it succeeds, as a client does during an election.
+/// Retries `attempt` until it succeeds, as a client does during an election.
 async fn again<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let trying = async {
         loop {
@@ -151,7 +150,7 @@ async fn messages_and_requests_go_between_nodes() -> Result<()> {
                 }
             }));
         }
-        // Other nodes hear of a subscription a moment after its own.
+        // Retry while subscription interest propagates to the other nodes.
         again("an answer", async || {
             Ok(clients[0].request("work", "first".into()).await?)
         })

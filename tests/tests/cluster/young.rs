@@ -1,5 +1,5 @@
-//! What was answered holds for the next request, through any node: also in a cluster that has just begun, and while another
-//! node takes the lead.
+//! Tests that an acknowledged operation is visible to the next request on any node, even in a newly formed cluster or during a
+//! leadership transfer.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -14,12 +14,11 @@ use tokio::time::timeout;
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Clusters that are used in their first moments, one after the other.
+/// Number of clusters to start and use immediately, one after another.
 const STARTS: usize = 3;
 
-/// Few of them meet publishes at a bad moment.
+/// Number of leadership transfers. It is high because few transfers hit the race with a publish.
 const HAND_OVERS: usize = 60;
-/// After that time no answer is expected any more.
 const SILENCE: Duration = Duration::from_secs(3);
 
 async fn clients(cluster: &Cluster) -> Result<Vec<Api>> {
@@ -30,7 +29,7 @@ async fn clients(cluster: &Cluster) -> Result<Vec<Api>> {
     Ok(clients)
 }
 
-/// Publishes through each node, and gets it through the next one.
+/// Publishes through each node and consumes the message through the next node.
 async fn use_everywhere(clients: &mut [Api], stream: &str, subject: &str) -> Result<()> {
     let count = clients.len();
     for number in 0..count {
@@ -84,7 +83,7 @@ async fn use_young(cluster: &Cluster, first: usize) -> Result<()> {
     Ok(())
 }
 
-/// Three nodes with a stream `s` and its consumer `c`, and a client of each.
+/// Creates stream `s` with consumer `c`, and returns one client per node.
 async fn with_consumer(cluster: &Cluster, ack_wait_ns: u64) -> Result<Vec<Api>> {
     cluster.create_stream(0, "s", json!({"num_replicas": 3})).await?;
     let mut clients = clients(cluster).await?;
@@ -142,7 +141,7 @@ async fn publishes_under_way_go_on_with_the_next_leader() -> Result<()> {
         for _ in 0..HAND_OVERS {
             let bursts = try_join_all(clients.iter_mut().map(burst));
             let hand_over = operator.done("STREAM.LEADER.STEPDOWN.s", &Value::Null);
-            // Behind one of which nobody knows what became of it, others may be refused.
+            // Skip bursts with a missing response: publishes that follow one with an unknown outcome may be refused.
             for answers in try_join(bursts, hand_over).await?.0.into_iter().flatten() {
                 let seqs: Option<Vec<u64>> = answers.iter().map(|answer| answer["seq"].as_u64()).collect();
                 let is_stored = seqs.is_some_and(|seqs| seqs[0] > 0 && seqs.is_sorted());
@@ -156,7 +155,8 @@ async fn publishes_under_way_go_on_with_the_next_leader() -> Result<()> {
     .await
 }
 
-/// Publishes many entries' worth at once. `None`: not all of it is answered, as when the old leader is too slow to tell.
+/// Pipelines enough publishes to fill many log entries. Returns `None` if a response is missing, as when the old leader reports
+/// the outcome too late.
 async fn burst(client: &mut Api) -> Result<Option<Vec<Value>>> {
     let (mut asked, mut answers) = (Vec::new(), Vec::new());
     for _ in 0..48 {
@@ -199,7 +199,7 @@ async fn changes_under_way_are_answered_while_the_lead_is_handed_over() -> Resul
     .await
 }
 
-/// Makes a change of some kind, and sees that it is made once.
+/// Makes one of three kinds of API change, and checks that it takes effect exactly once.
 async fn change(client: &mut Api, kind: usize, number: usize) -> Result<()> {
     match kind % 3 {
         0 => {
@@ -252,7 +252,7 @@ async fn pulls_that_wait_go_along_with_a_stream_that_moves() -> Result<()> {
             let (_, status) = clients[1].fetch("s", "c", request).await?;
             ensure!([404, 408].contains(&status), "{status}");
         }
-        // Whose turn is first hangs on which node was heard first.
+        // The order in which the pulls are served is unknown, so publish for all of them before reading any.
         for client in &mut clients {
             client.stored("s.a", "x").await?;
         }
@@ -265,7 +265,7 @@ async fn pulls_that_wait_go_along_with_a_stream_that_moves() -> Result<()> {
     .await
 }
 
-/// Other nodes that have the stream.
+/// Returns the number of followers of the stream.
 async fn replicas(api: &mut Api) -> Result<usize> {
     let info = api.done("STREAM.INFO.s", &Value::Null).await?;
     Ok(info["cluster"]["replicas"].as_array().map_or(0, Vec::len))
@@ -284,11 +284,12 @@ async fn who_pulls_and_acknowledges_while_nobody_leads_waits_for_the_next_leader
         let has_links = |count: u64| move |routez: &Value| routez["num_routes"] == count;
         watch::until(cluster.node(other), "/routez", has_links(2)).await?;
         cluster.kill(dead)?;
-        // What a node passes on before it knows is lost with the leader, as the pulls that waited there.
+        // Wait until the node notices the failure. Requests forwarded earlier are lost with the leader, like the pulls waiting
+        // there.
         watch::until(cluster.node(other), "/routez", has_links(1)).await?;
         let client = &mut clients[other];
         let confirmed = client.ask(&first[0].reply, &[], b"+ACK").await?;
-        // What of both was delivered is known only as far as the dead leader had said.
+        // The new leader knows only the delivery state that the old one replicated, so `a` may be redelivered.
         let mut got = client.consume("s", "c", 1).await?;
         while !got.contains(&"b".to_owned()) {
             got.extend(client.consume("s", "c", 1).await?);

@@ -1,4 +1,4 @@
-//! Replicas are spread over zones, and stay so as nodes come and go.
+//! Tests that replicas are spread over zones, and stay spread as nodes join and leave.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ fn survives_any_zone<'a>(voters: impl Iterator<Item = &'a Value>) -> bool {
             .all(|zone| zone.is_string() && 2 * size(*zone) < zones.len())
 }
 
-/// Waits until the actual members of all replicated groups are spread over this many nodes.
+/// Waits until `count` nodes are active and every replicated group would survive the loss of any one zone.
 async fn until_spread(cluster: &Cluster, at: usize, count: usize) -> Result<()> {
     until("all groups are spread over zones", async || {
         let status = status(cluster, at)?;
@@ -59,7 +59,7 @@ async fn fill(cluster: &Cluster) -> Result<BTreeMap<u64, String>> {
     publish(cluster, 0, "before", 10).await
 }
 
-/// Kills the nodes of a zone; the others keep what was acknowledged, and go on.
+/// Kills the nodes of a zone, and checks that the others keep all acknowledged messages and accept writes.
 async fn lose_zone(
     cluster: &mut Cluster,
     zone: &[usize],
@@ -96,7 +96,7 @@ async fn a_cluster_that_gains_uneven_zones_survives_the_loss_of_the_largest() ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_return_to_a_zone_whose_only_node_was_replaced() -> Result<()> {
-    // An added node gets the first configuration.
+    // `Cluster::add` reuses the first configuration, so the replacement node is in zone c.
     let configs = ["c", "a", "a", "b"].map(|zone| format!("{CONFIG}{}", tag(zone)));
     let mut cluster = Cluster::spawn_each("", &configs)?;
     let tested = async {
@@ -107,7 +107,7 @@ async fn replicas_return_to_a_zone_whose_only_node_was_replaced() -> Result<()> 
             ordered(&cluster, 3, &["remove", "n0", "--force"]).map(Some)
         })
         .await?;
-        // The metadata group and that of the stream now have two replicas in zone a.
+        // The metadata group and the stream's group now each have two replicas in zone a.
         watch::until_metric(cluster.node(3), "mainstem_zone_dependent_groups 2").await?;
         cluster.add()?;
         until_spread(&cluster, 3, 4).await?;

@@ -1,4 +1,4 @@
-//! Certificates made on the spot, and TLS clients.
+//! Generated certificates and TLS clients for tests.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub type TlsWire = Wire<TlsStream<TcpStream>>;
 /// A certificate with its key.
 pub type Identity = (CertificateDer<'static>, KeyPair);
 
-/// A certificate authority, with a folder that holds what a server on localhost needs.
+/// A certificate authority, and a directory with its certificate and a server certificate and key for localhost.
 pub struct Authority {
     folder: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -54,7 +54,7 @@ impl Authority {
         self.folder.path().join(name)
     }
 
-    /// A `tls` block with this authority's files and these settings.
+    /// Returns a `tls` configuration block with this authority's files and the extra `settings`.
     pub fn block(&self, settings: &str) -> String {
         let path = |name| self.path(name).display().to_string();
         format!(
@@ -65,7 +65,7 @@ impl Authority {
         )
     }
 
-    /// A client's certificate.
+    /// Issues a client certificate.
     pub fn issue(&self, common_name: &str, email: Option<&str>) -> Result<Identity> {
         let mut params = CertificateParams::new(Vec::new())?;
         params.distinguished_name = DistinguishedName::new();
@@ -80,7 +80,7 @@ impl Authority {
         Ok((certificate.der().clone(), key))
     }
 
-    /// Starts TLS on a socket, as a client that trusts this authority and shows this certificate.
+    /// Performs the client TLS handshake, trusting this authority and presenting `identity`, if any.
     pub async fn secure(
         &self,
         stream: TcpStream,
@@ -105,7 +105,7 @@ impl Authority {
         Ok(TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
     }
 
-    /// Reads INFO in clear text, starts TLS, and logs in with these fields of CONNECT.
+    /// Reads `INFO` in plaintext, upgrades to TLS, and sends `CONNECT` with `fields`.
     pub async fn login(
         &self,
         address: SocketAddr,

@@ -1,4 +1,4 @@
-//! Keys that several clients change by comparing and setting, and what their history must be.
+//! Key-value workload: concurrent clients update keys by compare-and-set, and the resulting history is checked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,22 +14,21 @@ use crate::stream::stored;
 
 const STREAM: &str = "KV_crash";
 const KEYS: u64 = 5;
-/// `wrong last sequence`: somebody else was first.
+/// Error code for `wrong last sequence`: another client updated the key first.
 const CONFLICT: u64 = 10071;
 const NOTHING_THERE: u64 = 10037;
 
-/// What is known of one key.
 #[derive(Default)]
 struct Key {
-    /// From the revision that was expected to the one that was made, and its value.
+    /// Successful updates: maps the expected revision to the new revision and value.
     steps: BTreeMap<u64, (u64, String)>,
-    /// Values that may have been set, with the revision that they expected.
+    /// Values of updates with an unknown outcome, and the revision that each expected.
     unknown: BTreeMap<String, u64>,
-    /// The highest revision that anybody was told.
+    /// Highest revision acknowledged to any client.
     last: u64,
 }
 
-/// The bucket, shared by its clients.
+/// Expected state of the bucket, shared by its clients.
 #[derive(Clone)]
 pub struct Bucket {
     keys: Arc<Mutex<BTreeMap<u64, Key>>>,
@@ -61,7 +60,7 @@ impl Bucket {
         self.keys().values().map(|key| key.steps.len() as u64).sum()
     }
 
-    /// Changes keys until the connection breaks.
+    /// Updates random keys until the connection fails.
     pub async fn run(&self, client: u64, api: &mut Api, random: &mut Random) -> Result<()> {
         loop {
             let key = random.within(0..KEYS);
@@ -106,7 +105,7 @@ impl Bucket {
         }
     }
 
-    /// Compares what a read says with what was acknowledged before it began.
+    /// Checks a read against the updates that were acknowledged before it began.
     fn check_read(&self, key: u64, told: u64, revision: u64, value: &str) {
         let mut keys = self.keys();
         let known = keys.entry(key).or_default();
@@ -119,7 +118,7 @@ impl Bucket {
                 format!("key {key} at {revision} is {value}, and {set} was acknowledged")
             });
         } else if revision > 0 {
-            // Somebody set it who was not told so.
+            // The value must come from an update whose outcome is unknown.
             let is_possible = known.unknown.contains_key(value);
             self.findings.check(is_possible, Wrong::Twice, || {
                 format!("key {key}: nobody set {value}")
@@ -127,13 +126,13 @@ impl Bucket {
         }
     }
 
-    /// After a crash, while nobody changes anything.
+    /// Checks all keys after a crash, while no client is writing.
     pub async fn check(&self, api: &mut Api) -> Result<()> {
         for key in 0..KEYS {
             let told = self.keys().entry(key).or_default().last;
             let (revision, value) = last(api, key).await?;
             self.check_read(key, told, revision, &value);
-            // What did not take effect before the crash must not do so after it.
+            // Resolve unknown outcomes: an update that is not visible now must never take effect later.
             let mut keys = self.keys();
             let known = keys.entry(key).or_default();
             if let Some(expected) = known.unknown.remove(&value) {

@@ -1,4 +1,4 @@
-//! A consumer with explicit acknowledgements, and what it must not forget.
+//! Consumer workload with explicit acks. Checks that confirmed acks and the ack floor survive crashes.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub struct Consumer {
     /// Sequences whose acknowledgement was confirmed.
     confirmed: BTreeSet<u64>,
     delivered: BTreeSet<u64>,
-    /// The highest floor, and the highest delivered sequence, that anybody was told.
+    /// Highest ack floor and highest delivered sequence that the broker has reported.
     floor: u64,
     reach: u64,
     findings: Findings,
@@ -47,7 +47,7 @@ impl Consumer {
         self.confirmed.len() as u64
     }
 
-    /// Takes messages until the connection breaks.
+    /// Consumes until the connection fails.
     pub async fn run(&mut self, api: &mut Api, random: &mut Random) -> Result<()> {
         loop {
             let request = json!({"batch": random.within(1..60), "expires": SECOND / 5});
@@ -82,7 +82,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Looks at the consumer's positions: they never go back.
+    /// Checks that the ack floor never regresses or exceeds the delivered sequence.
     pub async fn look(&mut self, api: &mut Api) -> Result<()> {
         let info = api.consumer_info(STREAM, NAME).await?;
         let floor = info["ack_floor"]["stream_seq"].as_u64().context("a floor")?;
@@ -97,9 +97,9 @@ impl Consumer {
         Ok(())
     }
 
-    /// Takes and acknowledges all that is left: everything must have been delivered.
+    /// Consumes and acks the remaining messages, and checks that every message was delivered.
     pub async fn drain(&mut self, api: &mut Api, last: u64) -> Result<()> {
-        // With room for batches that are not full.
+        // The bound allows for partial batches.
         for _ in 0..1000 + last / 100 {
             let info = api.consumer_info(STREAM, NAME).await?;
             let left = |field: &str| info[field].as_u64().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! What was wrong, and the table of a run.
+//! Violations found during a run, and the run's summary.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,24 +6,24 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use parking_lot::{Mutex, MutexGuard};
 
-/// How many findings end a run: more would say nothing new.
+/// A run stops after this many violations.
 const MANY: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// Acknowledged, and gone; or other bytes are in its place.
+    /// Acknowledged data is missing or altered.
     Lost,
-    /// There more than once, or there again after it was removed.
+    /// Data is duplicated, or reappeared after removal.
     Twice,
-    /// Not in the order in which it was sent.
+    /// Messages are not in publish order.
     Disorder,
-    /// A position went back.
+    /// A sequence or position regressed.
     Backwards,
-    /// A request failed that should not.
+    /// A request failed unexpectedly.
     Refused,
 }
 
-/// What was wrong, collected from all who look.
+/// Violations, shared by all workloads.
 #[derive(Clone, Debug, Default)]
 pub struct Findings(Arc<Mutex<Vec<(Wrong, String)>>>);
 
@@ -37,7 +37,7 @@ impl Findings {
         self.all().push((wrong, what));
     }
 
-    /// Adds it if the condition does not hold.
+    /// Records a violation unless `condition` holds.
     pub fn check(&self, holds: bool, wrong: Wrong, what: impl FnOnce() -> String) {
         if !holds {
             self.add(wrong, what());
@@ -57,7 +57,7 @@ impl Findings {
     }
 }
 
-/// What was tried, what was acknowledged, and what was wrong.
+/// Summary of a run: injected faults, acknowledged operations and violations.
 #[derive(Debug)]
 pub struct Table {
     pub kills: u64,

@@ -1,4 +1,4 @@
-//! The broker's lives: start, load, crash, and a look at what is left.
+//! The crash loop: start the broker, apply load, crash it, restart it and verify its data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,16 +19,16 @@ use crate::producer::{Contents, Producer};
 use crate::scrap::Scrap;
 use crate::weak::Weak;
 
-/// What ends a life.
+/// Kind of crash to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The process alone dies: what it has written is there.
+    /// SIGKILL only: unsynced writes survive in the page cache.
     Kill,
-    /// What it has not synced is lost too.
+    /// Simulated power failure: unsynced writes can also be lost.
     Power(Loss),
 }
 
-/// One run: a broker in one folder, its clients, and what they know.
+/// A crash test run: one broker and data directory, with the workloads and their expected state.
 pub struct Run {
     server: Server,
     power: Option<Power>,
@@ -48,7 +48,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Starts a broker, with power that can fail, or with a disk that lies about its syncs.
+    /// Starts a broker. `with_power` enables simulated power failures, and `ignore_syncs` also makes fsync ineffective.
     pub async fn start(seed: u64, with_power: bool, lies: bool) -> Result<Run> {
         let mut launch = Launch::jetstream(&binaries::broker()?, "")?;
         let mut power = None;
@@ -91,7 +91,7 @@ impl Run {
         })
     }
 
-    /// Loads the broker, ends it by the fault at some moment, starts it again, and looks.
+    /// Runs one cycle: applies load, injects `fault` at a random time, restarts the broker and verifies its data.
     pub async fn live(&mut self, fault: Fault) -> Result<()> {
         self.lives += 1;
         self.load(fault).await?;
@@ -138,7 +138,7 @@ impl Run {
             let killed = killed.clone();
             async move {
                 let ended = client.await;
-                // A client ends because the broker does, and for no other reason.
+                // A client may stop only because the broker was killed.
                 if !killed.load(Ordering::Acquire) {
                     findings.add(Wrong::Refused, format!("a client ended early: {ended:?}"));
                 }
@@ -155,7 +155,7 @@ impl Run {
         self.fail(fault)
     }
 
-    /// Starts the broker and kills it before it is ready, or a little later.
+    /// Starts the broker and kills it during or shortly after startup.
     async fn die_starting(&mut self, fault: Fault) -> Result<()> {
         self.server.start_again()?;
         tokio::time::sleep(Duration::from_millis(self.random.within(0..150))).await;
@@ -195,7 +195,7 @@ impl Run {
             .context("the async and the memory stream")
     }
 
-    /// Looks at everything once more, and lets the consumer take all that is left.
+    /// Runs a final full check and drains the consumer.
     pub async fn finish(mut self) -> Result<Table> {
         if !self.findings.are_many() {
             self.look(true).await?;

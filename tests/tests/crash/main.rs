@@ -1,6 +1,6 @@
-//! Crashes of the real process under mixed load: what was acknowledged is there, once and in order.
+//! Crashes the broker process under mixed load, and checks that acknowledged data survives exactly once and in order.
 //!
-//! `CRASH_LOOPS` and `CRASH_SEED` make a run longer, or another one (`make crash`).
+//! `CRASH_LOOPS` sets the number of crashes and `CRASH_SEED` the random seed (see `make crash`).
 
 mod bucket;
 mod consumer;
@@ -16,7 +16,7 @@ use findings::Table;
 use life::{Fault, Run};
 use mainstem_tests::faultfs::Loss;
 
-/// Crashes of each kind in a run that nobody made longer.
+/// Default number of crashes per test.
 const LOOPS: u64 = 4;
 
 fn number(variable: &str, default: u64) -> Result<u64> {
@@ -26,7 +26,7 @@ fn number(variable: &str, default: u64) -> Result<u64> {
     }
 }
 
-/// Runs the load with these faults in turn, prints what became of it, and fails if anything is wrong.
+/// Runs the workload, cycling through `faults`, then prints and returns the results.
 async fn crash(name: &str, faults: &[Fault]) -> Result<Table> {
     let seed = number("CRASH_SEED", 1)?;
     let loops = number("CRASH_LOOPS", LOOPS)?;
@@ -56,7 +56,7 @@ async fn power_failures_lose_nothing() -> Result<()> {
     crash("power failure", &faults).await?.must_be_clean()
 }
 
-/// The checks above mean something: a disk that says it has synced, and has not, is caught.
+/// Validates the checks themselves: they must detect a disk that acknowledges fsync without persisting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_lies_is_caught() -> Result<()> {
     let mut run = Run::start(1, true, true).await?;

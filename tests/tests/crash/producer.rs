@@ -1,4 +1,4 @@
-//! Producers of one stream, and what must be in it.
+//! Publish workload: several producers write to one stream, whose contents are checked against their acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,13 +11,13 @@ use crate::findings::{Findings, Wrong};
 use crate::stream;
 
 pub const STREAM: &str = "log";
-/// Publishes of one producer that wait for their acknowledgement.
+/// Maximum unacknowledged publishes per producer.
 const WINDOW: usize = 32;
 
-/// Publishes `<id> <n> <filler>` with n from 1 on.
+/// Publishes `<id> <n> <filler>`, with `n` counting from 1.
 pub struct Producer {
     id: usize,
-    /// Sends again, under the same id, what got no answer before the last crash.
+    /// Whether to resend, with the same message ID, the publishes left unacknowledged by a crash.
     retries: bool,
     next: u64,
     acknowledged: BTreeMap<u64, u64>,
@@ -51,7 +51,7 @@ impl Producer {
         self.acknowledged.len() as u64
     }
 
-    /// Publishes until the connection breaks.
+    /// Publishes until the connection fails.
     pub async fn run(&mut self, api: &mut Api, random: &mut Random) -> Result<()> {
         let mut waiting = VecDeque::new();
         if self.retries {
@@ -92,7 +92,7 @@ impl Producer {
             .await
     }
 
-    /// Compares what was acknowledged with what is there: `found` has this producer's numbers by sequence.
+    /// Checks acknowledged publishes against `found`, this producer's `(sequence, n)` pairs in the stream.
     fn check(&mut self, found: &[(u64, u64)]) {
         let (id, findings) = (self.id, self.findings.clone());
         let mut by_number = BTreeMap::new();
@@ -102,7 +102,8 @@ impl Producer {
             findings.check(!twice, Wrong::Twice, || {
                 format!("{n} of producer {id}, again at {sequence}")
             });
-            // What is sent again after a crash comes behind what was sent after it before the crash.
+            // A resent message can land after later ones that were stored before the crash, so order is checked only without
+            // retries.
             if !self.retries {
                 findings.check(*n > last || twice, Wrong::Disorder, || {
                     format!("{n} of producer {id} after {last}")
@@ -119,14 +120,14 @@ impl Producer {
     }
 }
 
-/// What was found in the stream so far: producer and number by sequence, without gaps.
+/// Messages read from the stream so far, as `(producer, n)` at index `sequence - 1`.
 #[derive(Default)]
 pub struct Contents {
     found: Vec<(usize, u64)>,
 }
 
 impl Contents {
-    /// Reads what is new, or all of it anew, and compares.
+    /// Reads the new messages, or the whole stream if `from_start`, and checks them.
     pub async fn check(&mut self, api: &mut Api, producers: &mut [&mut Producer], all: bool) -> Result<()> {
         let findings = producers[0].findings.clone();
         let from = if all { 1 } else { self.found.len() as u64 + 1 };

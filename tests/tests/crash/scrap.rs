@@ -1,4 +1,4 @@
-//! A stream whose messages are deleted and purged, and what must be left of it.
+//! Deletion workload: publishes, deletes and purges messages, and checks which ones remain after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,12 @@ const NO_MESSAGE: u64 = 10057;
 
 pub struct Scrap {
     next: u64,
-    /// Sequence to payload of what must be there.
+    /// Payloads that must be present, by sequence.
     live: BTreeMap<u64, String>,
     gone: BTreeSet<u64>,
-    /// Below this, all was purged.
+    /// All sequences below this one are purged.
     purged: u64,
-    /// Asked for without an answer.
+    /// The `maybe_` fields hold the request in flight, whose outcome is unknown after a crash.
     maybe_published: Option<String>,
     maybe_deleted: Option<u64>,
     maybe_purged: u64,
@@ -52,7 +52,7 @@ impl Scrap {
         Ok(())
     }
 
-    /// Publishes, deletes and purges, one after the other, until the connection breaks.
+    /// Publishes, deletes and purges sequentially until the connection fails.
     pub async fn run(&mut self, api: &mut Api, random: &mut Random) -> Result<()> {
         loop {
             match random.within(0..100) {
@@ -126,7 +126,7 @@ impl Scrap {
         answer["error"].is_null()
     }
 
-    /// After a crash: compares, and takes what is there for what must be there from now on.
+    /// Checks the stream after a crash, then adopts its contents as the expected state.
     pub async fn check(&mut self, api: &mut Api) -> Result<()> {
         let found = stream::read(api, STREAM, 1).await?;
         for (sequence, payload) in &self.live {

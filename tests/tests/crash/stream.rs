@@ -1,4 +1,4 @@
-//! Reading a stream whole.
+//! Helpers for reading streams and publish acknowledgements.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 const SECOND: u64 = 1_000_000_000;
 const BATCH: u64 = 1000;
 
-/// All messages of a stream from `from` on, by sequence.
+/// Reads all messages from sequence `from` onwards, keyed by sequence.
 pub async fn read(api: &mut Api, stream: &str, from: u64) -> Result<BTreeMap<u64, String>> {
     let name = format!("reader{}", std::process::id());
     let config = json!({
@@ -46,7 +46,7 @@ pub async fn read(api: &mut Api, stream: &str, from: u64) -> Result<BTreeMap<u64
     Ok(all)
 }
 
-/// The sequence in a publish's answer, if it was stored. A refusal has a sequence too: 0.
+/// Returns the sequence in a PubAck, or `None` for an error response, whose `seq` is 0.
 pub fn stored(answer: &Value) -> Option<u64> {
     if answer["error"].is_null() {
         answer["seq"].as_u64()

@@ -1,4 +1,5 @@
-//! Streams whose acknowledgements promise less: an async one may lose its end and nothing else, a memory one all.
+//! Workload for streams with weaker durability. A crash may truncate the tail of an async stream, and removes a memory stream
+//! entirely.
 
 use std::collections::VecDeque;
 
@@ -14,18 +15,18 @@ const MEMORY: &str = "ram";
 const WINDOW: usize = 16;
 const NO_STREAM: u64 = 10059;
 
-/// It ends with the process, and so does its configuration.
+/// Creates the memory stream. A crash loses both its messages and its configuration.
 async fn create_memory(api: &mut Api) -> Result<()> {
     api.stream(MEMORY, json!({"storage": "memory"})).await?;
     Ok(())
 }
 
-/// Publishes the same numbers, from 1 on, to both.
+/// Publishes the same numbers, counting from 1, to the async stream and the memory stream.
 pub struct Weak {
     next: u64,
-    /// The first number of this life.
+    /// First number published since the last restart.
     first: u64,
-    /// What a crash left, in order: it stays from then on.
+    /// Messages that survived earlier crashes, in order. They must never be lost.
     settled: Vec<String>,
     findings: Findings,
 }
@@ -45,7 +46,7 @@ impl Weak {
         create_memory(api).await
     }
 
-    /// Publishes until the connection breaks.
+    /// Publishes until the connection fails.
     pub async fn run(&mut self, api: &mut Api) -> Result<()> {
         let mut waiting = VecDeque::new();
         loop {
@@ -66,7 +67,8 @@ impl Weak {
         }
     }
 
-    /// After a crash: what is left of this life is a beginning of it, and what earlier crashes left is there.
+    /// Checks after a crash that the async stream holds all earlier survivors, followed by a prefix of the numbers published
+    /// since.
     pub async fn check(&mut self, api: &mut Api) -> Result<()> {
         let found: Vec<String> = stream::read(api, ASYNC, 1).await?.into_values().collect();
         let (before, new) = found.split_at(self.settled.len().min(found.len()));
@@ -85,7 +87,7 @@ impl Weak {
         });
         let left = api.call(&format!("STREAM.INFO.{MEMORY}"), &json!(null)).await?;
         let is_gone = left["error"]["err_code"] == NO_STREAM;
-        // Nothing has crashed since the last look: it is as it was made then.
+        // Without a crash since the last check, the stream that it recreated is still empty.
         let is_new = left["state"]["last_seq"] == 0;
         self.findings.check(is_gone || is_new, Wrong::Twice, || {
             format!("the memory stream is still there: {left}")

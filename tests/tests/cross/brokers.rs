@@ -58,7 +58,7 @@ impl Brokers {
         Ok(brokers)
     }
 
-    /// `node` wraps around.
+    /// Returns the connection settings for `user` on a node. `node` is taken modulo the node count.
     pub fn endpoint(&self, node: usize, user: &str) -> Endpoint {
         Endpoint {
             addresses: self.nodes[node % self.nodes.len()].1,
@@ -123,7 +123,7 @@ impl Brokers {
         Ok(())
     }
 
-    /// Fails with every failed cell, and the end of each node's log.
+    /// Returns an error that lists all failed cells, if any, and prints the tail of each node's log.
     pub fn report(&self, cells: Vec<(String, Result<()>)>) -> Result<()> {
         let failures: Vec<_> = cells
             .iter()
@@ -148,7 +148,7 @@ impl Brokers {
     }
 }
 
-/// Runs all cells at once.
+/// Runs each cell on its own thread.
 pub fn in_parallel<T: Sync>(cells: &[T], run: impl Fn(&T) -> Result<()> + Sync) -> Vec<Result<()>> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = cells.iter().map(|cell| scope.spawn(|| run(cell))).collect();

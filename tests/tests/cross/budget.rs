@@ -1,4 +1,4 @@
-//! A connection that the request budget closes gets its protocol's error.
+//! Tests that a connection closed by `limits.request_budget` receives its protocol's error.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::brokers::{ADMIN, Brokers};
 
-// Each logs in and starts a large message.
+// Each byte string logs in and starts a large message without finishing it.
 const NATS: &[u8] = b"CONNECT {}\r\nPUB a 1000000\r\n";
 const MQTT: &[u8] = b"\x10\x0e\0\x04MQTT\x05\x02\0\0\0\0\x01c\x30\x80\x80\x08\0\x01a\0";
 const STOMP: &[u8] = b"CONNECT\naccept-version:1.2\nhost:/\n\n\0SEND\ndestination:/topic/a\n\n";
@@ -37,7 +37,7 @@ fn an_incomplete_request_ends_with_an_error() -> Result<()> {
     ] {
         let mut received = Vec::new();
         retry(Duration::from_secs(40), || {
-            // Replaced before it times out itself.
+            // Each retry opens a new budget-exhausting connection before the previous one times out.
             let _exhausts_budget = begin(Protocol::Nats, NATS, 900)?;
             Ok(socket.read_to_end(&mut received)?)
         })?;

@@ -1,4 +1,4 @@
-//! Fixtures, and the commands `pub`, `sub` and `topic`.
+//! Tests of fixtures and of the commands `pub`, `sub` and `topic`.
 
 use std::process::Command;
 
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::brokers::{ADMIN, Brokers, user};
 
-/// It may use only the subjects and topics below `open`.
+/// A user that is restricted to the subjects and topics under `open`.
 const GUEST: &str = "guest";
 
 struct Setup {
@@ -42,7 +42,7 @@ impl Setup {
         ))
     }
 
-    /// Waits until a topic or stream has exactly these numbers.
+    /// Waits until the payloads in a topic or stream are exactly the `expected` numbers.
     fn expect(&self, node: usize, topic: &str, expected: impl IntoIterator<Item = u64>) -> Result<()> {
         let expected = Vec::from_iter(expected);
         retry(PATIENCE, || {

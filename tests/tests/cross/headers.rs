@@ -1,4 +1,5 @@
-//! User headers stay data, and reply addresses work over queues and under `allow_responses`.
+//! Tests that user headers cannot forge message properties, and that reply addresses work through queues and under
+//! `allow_responses`.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Mqtt, Nats, Property, Protocol, Stomp};
@@ -40,7 +41,7 @@ fn user_headers_forge_nothing_in_a_queue() -> Result<()> {
             .with_header("user-id", "boss")
             .with_header("AMQP-Exchange", "payments")
             .with_header("AMQP-Routing-Key", "approved")
-            // user_id = "boss"
+            // Encodes the AMQP property `user_id = "boss"`.
             .with_header("AMQP-Properties", "ABAEYm9zcw")
             .with_header("x-death", "[]");
         if protocol != Protocol::Stomp {
@@ -99,7 +100,7 @@ fn a_stream_returns_nats_headers_byte_for_byte() -> Result<()> {
 fn amqp_headers_may_exceed_64_kib() -> Result<()> {
     let brokers = start(1)?;
     let mut amqp = consumer(&brokers.endpoint(0, ADMIN), "q")?;
-    // Each line end takes three bytes in the stored block.
+    // Each newline is escaped to three bytes in the stored header block.
     let sent = Message::default().with_header("trace", &"\n".repeat(30_000));
     amqp.send("q", &sent)?;
     ensure!(amqp.receive()?.headers == sent.headers);
@@ -137,7 +138,7 @@ fn the_puback_inbox_is_not_a_reply_address() -> Result<()> {
     Ok(())
 }
 
-/// AMQP and STOMP responders read a queue, the others a topic.
+/// Checks that a responder can send exactly one response. AMQP and STOMP responders read from a queue, the others from a topic.
 fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
     let name = format!("{from}-to-{to}");
     let (here, there) = (brokers.endpoint(0, ADMIN), brokers.endpoint(1, ADMIN));

@@ -1,4 +1,4 @@
-//! Account limits hold on every protocol. Each protocol has an account of its own, with a user of the same name.
+//! Tests that account limits apply to every protocol. Each protocol has its own account and user, both named after it.
 
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::protocols::{Client, Endpoint, Kafka, Message, Protocol, is_timeout, retry};

@@ -1,4 +1,4 @@
-//! Tables that cross all five protocols, on one node and on three. Each test reports all its failing cells.
+//! Test matrices across all five protocols, on one node and on three. Each test reports all its failing cells (combinations).
 
 mod brokers;
 mod budget;

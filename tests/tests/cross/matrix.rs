@@ -1,5 +1,7 @@
-//! Write through any protocol and read through any other. Each cell has its own subjects, so its reader is the only
-//! destination besides a JetStream writer's stream. In a cluster, writer and reader use different nodes.
+//! Tests writing through each protocol and reading through each other one. A cell is one writer and reader pair.
+//!
+//! Each cell has its own subjects, so its reader is the only destination besides a JetStream writer's stream. In a cluster,
+//! writer and reader use different nodes.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Property, Protocol, retry};
@@ -11,7 +13,7 @@ const KEY: &str = "device7";
 const EXPIRY_MS: u64 = 3_600_000;
 const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
-/// The side that uses its protocol through the HTTP gateway.
+/// Selects which side of a cell goes through the HTTP gateway.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Http {
     Neither,
@@ -25,7 +27,7 @@ struct Cell {
     writer_node: Endpoint,
     reader_node: Endpoint,
     third_node: Endpoint,
-    /// The namespace of its subjects.
+    /// The cell's name, which is also the first token of its subjects.
     name: String,
     durable: String,
     subject: String,
@@ -90,7 +92,8 @@ impl Cell {
         Ok((writer, reader))
     }
 
-    /// Returns the writer, which connects first so that it can publish as soon as the destination is confirmed.
+    /// Creates the reader's durable destination and returns the writer. The writer connects first so that it can publish as soon
+    /// as the destination is confirmed.
     fn create_durable(&self) -> Result<Box<dyn Client>> {
         let mut writer = self.writer_node.connect(self.writer)?;
         writer.prepare(&self.name)?;
@@ -119,7 +122,7 @@ impl Cell {
         protocols.contains(&self.writer) && protocols.contains(&self.reader)
     }
 
-    /// Everything that both protocols can express.
+    /// Builds a message with every property that both protocols can express.
     fn message_with_properties(&self) -> Message {
         use Protocol::{Amqp, Kafka, Mqtt, Stomp};
         let is_binary = self.both_among(&[Mqtt, Amqp, Kafka])
@@ -144,7 +147,8 @@ impl Cell {
         message
     }
 
-    /// User headers with the names of the broker's own. For STOMP, `expiration` is the native field.
+    /// Builds a message whose user headers have names that the broker reserves. STOMP omits `expiration`, which is a native
+    /// header there.
     fn message_with_reserved_names(&self) -> Message {
         let message = Message::new("names").with_header("MQTT-QoS", "1");
         match self.writer {
@@ -209,7 +213,8 @@ fn direct_reply(cell: &Cell) -> Result<()> {
     round_trip(cell, &mut requester, DIRECT_REPLY_TO, &mut *responder)
 }
 
-/// Each side follows its protocol's convention: NATS clients know only reply subjects, and the others copy the correlation ID.
+/// Checks request and reply under each protocol's convention: NATS clients use only reply subjects, and the others also copy the
+/// correlation ID.
 fn round_trip(
     cell: &Cell,
     requester: &mut dyn Client,
@@ -258,7 +263,7 @@ fn write_before_crash(cell: &Cell) -> Result<()> {
     (0..10).try_for_each(|number| writer.store(&cell.subject, &Message::new(number.to_string())))
 }
 
-/// Everything arrives once and in order, before a message that is sent now.
+/// Checks that the messages from before the crash arrive once and in order, ahead of a new message.
 fn read_after_crash(cell: &Cell) -> Result<()> {
     cell.writer_node
         .connect(cell.writer)?
@@ -267,7 +272,7 @@ fn read_after_crash(cell: &Cell) -> Result<()> {
     (0..=10).try_for_each(|number| cell.expect(&mut *reader, &number.to_string()).map(drop))
 }
 
-/// The first message that the restarted broker acknowledges must arrive. Earlier attempts may or may not.
+/// Checks that the first publish acknowledged after a restart is delivered. Earlier, failed attempts may also be.
 fn right_after_restart(cell: &Cell) -> Result<()> {
     let mut attempt = 0;
     retry(2 * cell.writer_node.timeout, || {

@@ -1,4 +1,4 @@
-//! Subject transforms and republishing, with all protocols and with permissions.
+//! Tests of subject transforms and republishing, across all protocols and under permissions.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Client, Message, Nats, Protocol, retry};

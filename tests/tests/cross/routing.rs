@@ -16,7 +16,7 @@ use crate::brokers::{ADMIN, Brokers, in_parallel, user};
 
 const FILTER: &str = "orders.>";
 const SUBJECT: &str = "orders.new";
-/// The protocols whose durable destination is not a capturing stream.
+/// Protocols whose durable destination is fed by the routing table. For NATS, a stream captures the subject instead.
 const READERS: [Protocol; 4] = [Protocol::Mqtt, Protocol::Amqp, Protocol::Stomp, Protocol::Kafka];
 
 fn start(nodes: usize) -> Result<(Brokers, Endpoint)> {
@@ -33,7 +33,7 @@ fn create_destinations(node: &Endpoint) -> Result<()> {
     .collect()
 }
 
-/// The bodies before "end".
+/// Collects message bodies until "end" arrives.
 fn drain(reader: &mut dyn Client) -> Result<Vec<String>> {
     let bodies = std::iter::repeat_with(|| Ok(reader.receive()?.body));
     bodies
@@ -75,7 +75,7 @@ fn a_jetstream_publish_goes_on_once_and_only_if_its_stream_has_it() -> Result<()
     let message = Message::new("retried").with_header("Nats-Msg-Id", "1");
     let mut nats = Nats::connect(&node)?;
     nats.prepare("orders")?;
-    // Only the stream has it, as after a crash between the two steps.
+    // Store the message before the destinations exist, as if the broker had crashed between storing and routing it.
     nats.store(SUBJECT, &message)?;
     create_destinations(&node)?;
     nats.store(
@@ -434,7 +434,7 @@ fn a_paused_node_neither_stops_publishing_nor_misses_the_first_routes() -> Resul
         Mqtt::connect(&node)?.store(SUBJECT, &Message::new("during"))
     })?;
     brokers.server(2).signal(Signal::CONT)?;
-    // The node may refuse while it catches up, but must not acknowledge by its old table.
+    // The node may refuse publishes while it catches up, but must not acknowledge one using its stale routing table.
     let after = late.store(SUBJECT, &Message::new("after")).ok().map(|()| "after");
     retry(PATIENCE, || {
         Stomp::connect(&node)?.store(SUBJECT, &Message::new("end"))

@@ -1,4 +1,4 @@
-//! Message schedules and TTLs, with permissions and with other protocols.
+//! Tests of message schedules and TTLs, under permissions and across protocols.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Client, Message, Nats, Protocol, retry};

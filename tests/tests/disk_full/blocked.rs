@@ -1,4 +1,4 @@
-//! Publishers of AMQP on a full disk: they are told to wait, and go on when there is room.
+//! Tests that AMQP publishers receive `connection.blocked` on a full disk, and resume once space is free.
 
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::amqp::{Client, Event, address};
@@ -24,7 +24,7 @@ async fn a_publisher_is_told_to_wait() -> Result<()> {
     ensure!(publisher.put("q", &body(0)).await?, "{}", server.log());
     stored.push(0);
     mount.fill(0)?;
-    // Those that were on their way when it filled up may be refused.
+    // Publishes in flight when the disk fills may be nacked.
     let mut number = 0;
     loop {
         number += 1;
@@ -39,7 +39,7 @@ async fn a_publisher_is_told_to_wait() -> Result<()> {
             other => bail!("{other:?}"),
         }
     }
-    // Who reads is served meanwhile.
+    // Consumers are still served while publishers are blocked.
     let mut reader = Client::connect(address(&server)?).await?;
     reader.consume("q", 1).await?;
     ensure!(reader.delivery().await?.body == body(0));

@@ -8,10 +8,10 @@ use mainstem_tests::operator::until;
 use mainstem_tests::random::Random;
 use serde_json::json;
 
-/// Four messages make a MiB.
+/// Payload size: four messages per MiB.
 const BYTES: usize = 256 << 10;
 
-/// Returns a client of the new stream's leader, and the followers.
+/// Creates stream `s`. Returns a client connected to its leader, and the indexes of its followers.
 async fn create(cluster: &Cluster, max_msgs: i64) -> Result<(Api, [usize; 2])> {
     cluster.create_stream(0, "s", bulk::config(3, max_msgs)).await?;
     let [leader, followers @ ..] = cluster.await_settled("s").await?;

@@ -1,4 +1,4 @@
-//! Disks that are full in another way: quotas, files that can not be made, files that can not be opened.
+//! Tests of other storage exhaustion and errors: disk quotas, inodes, file descriptors and stale NFS handles.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::{FULL, PATIENCE, core_goes_on, put, until_refused, until_stored};
 
-/// A broker with a stream of 20 messages, on a disk that then takes nothing more, for a reason that RocksDB holds for final.
+/// Starts a broker with 20 stored messages, then fails its writes with `EDQUOT`, which RocksDB treats as unrecoverable.
 async fn without_quota(errors: &Errors) -> Result<Server> {
     let launch = Launch::jetstream(&errors.program()?, "")?;
     let store = launch.folder().join("store");
@@ -26,7 +26,7 @@ async fn without_quota(errors: &Errors) -> Result<Server> {
         until_stored(&mut api, n).await?;
     }
     errors.order("wm", Errno::DQUOT, &store)?;
-    // What is under way when it runs out is not answered, as nobody knows what will become of it.
+    // The publish in flight when the quota runs out gets no response, because its outcome is unknown.
     api.ask("full.a", &[], b"under way").await?;
     server.await_log("rejecting new writes")?;
     ensure!(matches!(put(&mut api, 21).await?, Err(code) if FULL.contains(&code)));
@@ -34,7 +34,7 @@ async fn without_quota(errors: &Errors) -> Result<Server> {
     Ok(server)
 }
 
-/// The 20 are there, and at most the one that was under way.
+/// Checks that the stream holds the 20 acknowledged messages, plus at most the one in flight. Returns the last sequence.
 async fn all_are_there(api: &mut Api) -> Result<u64> {
     let last = api.state("full").await?["last_seq"]
         .as_u64()
@@ -61,7 +61,7 @@ async fn a_quota_that_is_used_up_refuses_and_recovers() -> Result<()> {
     until_stored(&mut api, last + 1).await
 }
 
-/// More than a broker remembers of what it wrote: the first of it has to be read from its files.
+/// Payload size. [`MESSAGE_COUNT`] of these exceed the broker's in-memory cache, so the first ones must be read from disk.
 const LARGE: usize = 200_000;
 const MANY: usize = 600;
 
@@ -76,7 +76,7 @@ async fn files_that_a_network_file_system_forgot_are_opened_again() -> Result<()
         ensure!(stored["error"].is_null(), "{stored}");
     }
     errors.order("r", Errno::STALE, Path::new(".sst"))?;
-    // Whoever asks has no answer, or an error.
+    // This request gets an error or no response.
     let first = json!({"seq": 1});
     let _ = api
         .ask("$JS.API.STREAM.MSG.GET.large", &[], first.to_string().as_bytes())
@@ -118,7 +118,7 @@ async fn a_disk_that_takes_no_more_files_refuses_and_recovers() -> Result<()> {
         until_stored(&mut api, n).await?;
     }
     mount.fill_with_files()?;
-    // What is under way when they run out waits, and is not answered.
+    // Wait until writes are rejected: a publish in flight when inodes run out would block without a response.
     server.await_log("rejecting new writes")?;
     let last = until_refused(&mut api, 21).await?;
     super::check(&mut api, last).await?;
@@ -127,7 +127,7 @@ async fn a_disk_that_takes_no_more_files_refuses_and_recovers() -> Result<()> {
     until_stored(&mut api, last + 1).await
 }
 
-/// How many files the process may open.
+/// Sets the broker's soft limit on open files, and returns the previous limits.
 fn limit(server: &Server, files: Option<u64>) -> Result<Rlimit> {
     let pid = Pid::from_raw(i32::try_from(server.pid())?);
     let now = rustix::process::getrlimit(Resource::Nofile);
@@ -138,7 +138,7 @@ fn limit(server: &Server, files: Option<u64>) -> Result<Rlimit> {
     Ok(prlimit(pid, Resource::Nofile, new)?)
 }
 
-/// More than a segment of the log: files are made for it.
+/// Enough messages to fill a log segment, so that the broker must create new files.
 const SEGMENT: u64 = 200;
 
 #[tokio::test]

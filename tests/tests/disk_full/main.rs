@@ -1,4 +1,4 @@
-//! A disk that fills up: publishes are refused, everything else goes on, and it recovers alone.
+//! Tests of a full disk: the broker refuses publishes to streams, keeps serving everything else, and recovers automatically.
 
 mod blocked;
 mod cluster;
@@ -16,7 +16,7 @@ use mainstem_tests::server::{Launch, Server, Signal};
 use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
 
-/// `insufficient storage resources available`, and what a single server says.
+/// JetStream error codes for a publish that is refused for lack of storage.
 const FULL: [u64; 3] = [10023, 10047, 10077];
 const PATIENCE: Duration = Duration::from_secs(180);
 
@@ -30,7 +30,7 @@ async fn put(api: &mut Api, n: u64) -> Result<Result<u64, u64>> {
     }
 }
 
-/// Publishes until it is refused; returns how many were stored.
+/// Publishes until the broker refuses, and returns the last stored sequence.
 async fn until_refused(api: &mut Api, from: u64) -> Result<u64> {
     let deadline = Instant::now() + PATIENCE;
     for n in from.. {
@@ -64,7 +64,7 @@ async fn core_goes_on(server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// All that was stored is there, and nothing that was refused.
+/// Checks that the stream holds exactly the messages 1 to `last`.
 async fn check(api: &mut Api, last: u64) -> Result<()> {
     let state = api.state("full").await?;
     ensure!(
@@ -83,7 +83,7 @@ async fn check(api: &mut Api, last: u64) -> Result<()> {
     Ok(())
 }
 
-/// `leave`: how many bytes are free when the disk is full.
+/// Fills the disk until only `free_bytes` remain, and checks refusal and recovery.
 async fn fills_and_recovers(leave: u64) -> Result<()> {
     let launch = Launch::jetstream(&binaries::broker()?, "")?;
     let mount = Mount::new(launch.folder(), 700)?;
@@ -131,7 +131,7 @@ async fn a_disk_without_any_room_refuses_and_recovers() -> Result<()> {
     fills_and_recovers(0).await
 }
 
-/// What removes messages is taken on a full disk, and makes room without anybody else's help.
+/// Checks that a purge is accepted on a full disk and frees space without outside help.
 async fn purge_and_recover(server: &mut Server) -> Result<()> {
     let mut api = Api::open(server).await?;
     api.stream("full", json!({})).await?;

@@ -1,4 +1,5 @@
-//! Devices on a full disk: what waits for them can go only when they come back for it.
+//! Tests MQTT sessions on a full disk. Existing sessions must be able to resume, because only their acks free the queued
+//! messages.
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::binaries;
@@ -6,7 +7,7 @@ use mainstem_tests::mount::Mount;
 use mainstem_tests::mqtt::{Login, Publish, Version, address};
 use mainstem_tests::server::Launch;
 
-/// The reason code of what finds no room.
+/// MQTT 5 reason code returned when the disk is full.
 const QUOTA_EXCEEDED: u8 = 0x97;
 const PUBREC: u8 = 5;
 
@@ -46,7 +47,7 @@ async fn sessions_come_back_and_are_done_with_what_waits() -> Result<()> {
     }
     let new = Login::v5("new").keeping().refused(at).await?;
     ensure!(new == QUOTA_EXCEEDED, "a session that nothing waits for: {new}");
-    // It is stored, so it must not get a negative PUBREC.
+    // The original is already stored, so the resend must not get a negative PUBREC.
     unreleased.dup = true;
     let mut wire = resender.connect(at).await?;
     wire.send(unreleased.encode(Version::V5)).await?;
@@ -62,7 +63,7 @@ async fn sessions_come_back_and_are_done_with_what_waits() -> Result<()> {
             "{n} is something else"
         );
     }
-    // What is answered behind them is written behind them.
+    // The SUBACK is a barrier: the acks sent before it have been persisted.
     wire.subscribe("b", 1).await?;
     wire.disconnect().await?;
     let mut wire = device.connect(at).await?;

@@ -1,4 +1,4 @@
-//! Small disks: what is stored there, and what is left free.
+//! Tests of usable capacity and reserved free space on small disks.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::binaries;
@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 const MB: usize = 1_000_000;
 
-/// Megabytes that a disk of so many MiB takes in messages of a megabyte, and bytes that are free then.
+/// Fills a disk of `mib` MiB with 1 MB messages. Returns the number stored and the bytes still free.
 async fn stored(mib: u64, settings: &[&str]) -> Result<(u64, u64)> {
-    // Under another name the same binary would be `nats-server`.
+    // Resolve symbolic links, because the binary acts as `nats-server` when invoked under that name.
     let program = std::fs::canonicalize(binaries::broker()?)?;
     let launch = Launch::program(&program, "Server is ready")?.free_http_ports();
     let mount = Mount::new(launch.folder(), mib)?;

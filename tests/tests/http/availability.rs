@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::rest::{create_topic, produce, subscriber};
 
-/// Each HTTP port, with a path that can be read.
+/// Each HTTP port, with a path that supports GET.
 pub const PORTS: [(&str, &str); 6] = [
     ("http", "/v1/nats/idle?wait=50ms"),
     ("rest", "/topics"),
@@ -39,7 +39,7 @@ fn await_connections(server: &Server, api: &str, count: usize) -> Result<()> {
     })
 }
 
-/// The next message of an event stream.
+/// Reads the next message of a server-sent event stream.
 fn next_message(stream: &mut Connection) -> Result<Value> {
     loop {
         let chunk = String::from_utf8(stream.chunk()?.context("the stream ended")?)?;
@@ -89,7 +89,7 @@ fn a_half_closed_reader_gets_its_message_and_a_departed_one_takes_none() -> Resu
     };
     let poll = gateway.open("GET", &read, b"")?;
     let mut stream = events(&gateway).open("GET", &read, b"")?;
-    // With nothing left unread, closing sends no reset.
+    // Read all pending data first, so that closing the socket sends no TCP reset.
     stream.head()?;
     stream.chunk()?;
     await_consumers(2)?;
@@ -129,7 +129,7 @@ fn a_drain_lets_requests_finish_and_answers_those_that_do_not() -> Result<()> {
     let rest = Client::of(&server, "rest")?;
     gateway.send("PUT", "/v1/amqp/queues/q", b"")?.ok()?;
     let records = format!("{}/records", create_topic(&rest, "t", 1)?);
-    // The interim response shows that the request has arrived.
+    // The `100 Continue` response proves that the request has arrived.
     let begin = |client: &Client, path: &str| -> Result<Connection> {
         let mut connection = client
             .with("content-type", "application/json")
@@ -194,7 +194,7 @@ fn a_queue_without_a_leader_answers_with_a_status_to_retry() -> Result<()> {
     for node in &nodes[1..] {
         node.signal(Signal::KILL)?;
     }
-    // Each of these needs a commit, so it fails even if the node still takes itself for the leader.
+    // Each request needs a Raft commit, so it fails even if the node still considers itself the leader.
     let requests = [
         ("POST", "amqp/queues/q"),
         ("PUT", "amqp/queues/new"),

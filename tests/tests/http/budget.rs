@@ -16,7 +16,7 @@ fn the_header_limit_is_exact_on_every_port() -> Result<()> {
         let client = Client::of(&server, port)?;
         let room = limit - client.with("padding", "").encode("GET", path, b"").len();
         let padded = |bytes| client.with("padding", &"x".repeat(bytes));
-        // A large head first grows the connection's buffer.
+        // Send the largest allowed head first, so that the connection's buffer has already grown.
         let mut connection = padded(room).open("GET", path, b"")?;
         assert_eq!(connection.response()?.status, 200, "{port}");
         connection.write(&padded(room + 1).encode("GET", path, b""))?;

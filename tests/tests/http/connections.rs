@@ -1,4 +1,4 @@
-//! What the three HTTP ports share: authentication, origin checks, TLS and limits.
+//! Tests of behavior common to the three HTTP APIs: authentication, origin checks, TLS and limits.
 
 #[allow(dead_code, reason = "shared by several test programs")]
 #[path = "../common/mod.rs"]

@@ -20,7 +20,7 @@ impl Api {
         Client::of(server, "registry").map(Self)
     }
 
-    /// The body of a success, or the code of an error.
+    /// Returns the response body on success, or its `error_code` on failure.
     fn call(&self, request: &str, body: &Value) -> Result<Value> {
         let (method, path) = request.split_once(' ').context("no method")?;
         let response = self.0.json(method, path, body)?;
@@ -208,7 +208,7 @@ fn references_protect_their_targets() -> Result<()> {
         ("DELETE /subjects/r?permanent=true", NONE, json!(42206)),
         ("DELETE /subjects/u?permanent=true", NONE, json!([1])),
         ("DELETE /subjects/r?permanent=true", NONE, json!([1])),
-        // The same text now means something else, so it must not get its old ID.
+        // The same schema text now references a different schema, so it must not get its old ID.
         (
             "POST /subjects/r/versions",
             record(json!([{"name": "a", "type": "int"}])),
@@ -369,7 +369,7 @@ fn indirect_references_need_permission() -> Result<()> {
     ])
 }
 
-/// Registers ten schemas, or stops when `acknowledged` returns false. Only the node that is killed may fail.
+/// Registers ten schemas, stopping early if `acknowledged` returns false. Only requests to the node being killed may fail.
 fn write(api: &Api, prefix: &str, is_victim: bool, acknowledged: impl Fn(u64, Value) -> bool) -> Result<()> {
     for number in 0..10 {
         let subject = format!("{prefix}_{number}");

@@ -1,4 +1,4 @@
-//! Accounts: each has its own streams, and the limits that it was given.
+//! Per-account stream isolation and JetStream limits.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::{Api, consumer_config, start, stream_config};

@@ -1,4 +1,4 @@
-//! What an acknowledgement means, line by line as the README has it.
+//! Durability guarantees of publish and consumer acknowledgements across restarts.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::{Api, consumer_config, numbers, start, texts};
@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Publishes without waiting for each, kills the broker as soon as `acknowledged` of them are, and returns the last
-/// sequence that was acknowledged.
+/// Pipelines publishes, then kills and restarts the broker once `acknowledged` of them have a PubAck. Returns the last
+/// acknowledged sequence.
 async fn killed_under_load(server: &mut Server, stream: &str, acknowledged: usize) -> Result<u64> {
     let mut api = Api::open(server).await?;
     let mut replies = Vec::new();
@@ -27,7 +27,7 @@ async fn killed_under_load(server: &mut Server, stream: &str, acknowledged: usiz
     Ok(last)
 }
 
-/// All payloads of a stream, by an ordered read.
+/// Reads all payloads of a stream, in order.
 async fn contents(server: &Server, stream: &str) -> Result<Vec<String>> {
     let mut api = Api::open(server).await?;
     let messages = api.state(stream).await?["messages"].as_u64().context("a count")?;

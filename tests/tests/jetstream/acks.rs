@@ -1,4 +1,4 @@
-//! Acknowledgements: what each one does, and what happens without.
+//! Consumer acknowledgements: the effect of each kind, and redelivery of unacknowledged messages.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A stream `s` with so many messages, and a consumer `c` of it.
+/// Starts a broker with a stream `s` holding `count` messages, and a consumer `c` on it.
 async fn prepared(count: usize, mut consumer: Value) -> Result<(Server, Api)> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
@@ -26,7 +26,7 @@ fn request(batch: u64) -> Value {
     json!({"batch": batch, "expires": 10 * SECOND})
 }
 
-/// `(num_ack_pending, num_redelivered, ack floor of the stream)`.
+/// Returns `(num_ack_pending, num_redelivered, ack_floor.stream_seq)`.
 async fn standing(api: &mut Api) -> Result<(u64, u64, u64)> {
     let info = api.consumer_info("s", "c").await?;
     let number = |value: &Value| value.as_u64().with_context(|| info.to_string());
@@ -138,7 +138,7 @@ async fn work_in_progress_gets_more_time() -> Result<()> {
 async fn the_pauses_between_deliveries_grow() -> Result<()> {
     let backoff = json!({"backoff": [SECOND / 5, SECOND / 2], "max_deliver": 3});
     let (_server, mut api) = prepared(1, backoff).await?;
-    // From before the first delivery on: one that is seen late makes the pause behind it look shorter.
+    // Start the clock before the first delivery: observing a delivery late would make the backoff after it look shorter.
     let start = Instant::now();
     let mut times = Vec::new();
     for attempt in 1..=3 {

@@ -1,4 +1,4 @@
-//! Many clients pull while consumers come and go: every request gets an end, and every message arrives.
+//! Concurrent pull requests while consumers are created and deleted: every request terminates, and every message is delivered.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,23 +15,22 @@ use tokio::task::JoinSet;
 
 const MILLISECOND: u64 = 1_000_000;
 
-/// Durable consumers, each with messages of its own and several clients.
+/// Number of durable consumers. Each has its own subjects and `CLIENTS` clients.
 const CONSUMERS: u64 = 3;
 const CLIENTS: u64 = 6;
 const MESSAGES: u64 = 2000;
 
-/// Clients that make consumers of their own, and delete them while they ask.
+/// Number of clients that create consumers and delete them with pull requests pending.
 const CHURNERS: u64 = 6;
 
-/// How a request ended.
+/// Outcome of a pull request.
 #[derive(Debug, PartialEq, Eq)]
 enum End {
     All,
     Status(u16),
 }
 
-/// Subscribes and asks in one go, so that nothing is between the two, and takes what comes until the request ends.
-/// What came is acknowledged.
+/// Sends the subscription and the pull request in one write, then receives and acknowledges messages until the request ends.
 async fn pull(api: &mut Api, consumer: &str, request: Value, inbox: &str) -> Result<(Vec<u64>, End)> {
     let sid = ask(api, consumer, &request, inbox).await?;
     collect(api, &sid, &request).await
@@ -71,7 +70,7 @@ async fn collect(api: &mut Api, sid: &str, request: &Value) -> Result<(Vec<u64>,
     Ok((sequences, end))
 }
 
-/// A request of any kind that ends.
+/// Returns a random pull request that always terminates.
 fn any_request(random: &mut Random) -> Value {
     let batch = random.within(1..21);
     let expires = random.within(20..320) * MILLISECOND;
@@ -84,10 +83,10 @@ fn any_request(random: &mut Random) -> Value {
     }
 }
 
-/// What all share.
+/// State shared by all tasks of the test.
 struct Churn {
     server: Server,
-    /// Messages that arrived, of all consumers.
+    /// Number of messages received across all consumers.
     arrived: AtomicU64,
     over: AtomicBool,
 }
@@ -97,7 +96,8 @@ impl Churn {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// Pulls from a durable consumer until all its messages have arrived at somebody.
+    /// Pulls from a durable consumer until the test ends. Returns the consumer's number and the sequences that this client
+    /// received.
     async fn client(self: Arc<Self>, consumer: u64, client: u64) -> Result<(u64, Vec<u64>)> {
         let mut random = Random::new(consumer * 100 + client);
         let mut api = Api::open(&self.server).await?;
@@ -115,19 +115,19 @@ impl Churn {
             self.arrived.fetch_add(sequences.len() as u64, Ordering::Relaxed);
             mine.extend(sequences);
         }
-        // The acknowledgements are there before the answer.
+        // The round trip ensures that the broker has read all acks.
         api.round_trip().await?;
         Ok((consumer, mine))
     }
 
-    /// Makes a consumer, asks it for something at once, and deletes it meanwhile.
+    /// Repeatedly creates a consumer, sends it pull requests, and deletes it while they are pending.
     async fn churner(self: Arc<Self>, churner: u64) -> Result<()> {
         let mut random = Random::new(1000 + churner);
         let mut api = Api::open(&self.server).await?;
         let mut number = 0;
         while !self.is_over() {
             number += 1;
-            // The same names again and again.
+            // Reuse consumer names.
             let name = format!("e{churner}{}", random.within(0..2));
             let config = json!({"ack_policy": "explicit", "filter_subject": "s.nobody"});
             let create = format!("CONSUMER.CREATE.s.{name}");
@@ -145,7 +145,7 @@ impl Churn {
             }
             api.done(&format!("CONSUMER.DELETE.s.{name}"), &Value::Null)
                 .await?;
-            // It may be too late for the last one: it comes before or behind the end of the consumer.
+            // This request races with the removal of the consumer, and must terminate either way.
             let late = ask(&mut api, &name, &other, &format!("4{churner}0{number}")).await?;
             let (none, end) = collect(&mut api, &waiting, &request).await?;
             ensure!(none.is_empty() && end == End::Status(409), "{end:?}");

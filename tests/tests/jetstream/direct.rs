@@ -1,4 +1,4 @@
-//! Direct gets of many messages.
+//! Batched direct gets.
 
 use anyhow::Result;
 use mainstem_tests::jetstream::{Api, start};

@@ -1,4 +1,5 @@
-//! Streams and consumers of one broker, as clients see them. One program: linking each by itself takes longer than the tests.
+//! JetStream streams and consumers on a single node, tested through the client protocol. These tests share one binary, because
+//! linking one per module takes longer than running them.
 
 mod accounts;
 mod acknowledged;

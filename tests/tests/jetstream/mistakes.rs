@@ -1,4 +1,4 @@
-//! Bad input: each mistake gets its error, and nobody else is harmed.
+//! Invalid JetStream requests: each gets the right error, and other clients are unaffected.
 
 use std::time::Duration;
 

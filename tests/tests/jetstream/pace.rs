@@ -1,6 +1,6 @@
-//! How fast a consumer delivers: rates, replaying as published, flow control, and signs of life while it is idle.
+//! Delivery pacing: rate limits, replay at the original rate, flow control and idle heartbeats.
 //!
-//! Times are lower bounds: a loaded machine only makes them longer.
+//! Timing assertions are lower bounds, so a loaded machine cannot make them fail.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A push consumer `c` of the stream `s` that delivers to the subscription that is returned.
+/// Creates push consumer `c` on stream `s`, and returns the subscription ID of its deliver subject.
 async fn pushed(api: &mut Api, mut config: Value) -> Result<String> {
     let sid = api.subscribe("d").await?;
     config["deliver_subject"] = "d".into();
@@ -41,7 +41,7 @@ async fn a_rate_limit_holds_deliveries_back() -> Result<()> {
     for seq in 1..=COUNT as u64 {
         assert_eq!(api.next(&sid).await?.delivery(3)?, seq);
     }
-    // The first one or two need not wait.
+    // The first one or two messages are not delayed.
     let took = began.elapsed();
     ensure!(took >= Duration::from_millis(750), "all came within {took:?}");
     Ok(())
@@ -70,7 +70,7 @@ async fn messages_are_replayed_at_the_pace_of_their_publishers() -> Result<()> {
         took >= published,
         "what was published within {published:?} came within {took:?}"
     );
-    // What comes from now on is not held back: nothing was published for a while, and it comes all the same.
+    // Once the consumer has caught up, a new message is delivered despite the long gap since the previous publish.
     api.stored("s.a", "5").await?;
     assert_eq!(api.next(&sid).await?.text(), "5");
 
@@ -112,7 +112,7 @@ async fn an_idle_consumer_gives_signs_of_life_from_the_begin() -> Result<()> {
         ensure!(is_heartbeat(&beat), "{beat:?}");
         assert_eq!(standing(&beat), both("1"));
     }
-    // Nobody listens, then somebody does again.
+    // Delivery and heartbeats resume after an unsubscribe and a new subscription.
     api.unsubscribe(&sid).await?;
     api.round_trip().await?;
     api.stored("s.a", "2").await?;
@@ -136,7 +136,7 @@ async fn a_stalled_consumer_says_what_it_waits_for() -> Result<()> {
         json!({"flow_control": true, "idle_heartbeat": SECOND / 4}),
     )
     .await?;
-    // Requests that are not answered, until a heartbeat says so.
+    // Leave flow control requests unanswered until a heartbeat reports the stall.
     let (mut got, mut asked) = (0, None);
     let stalled = loop {
         let message = api.next(&sid).await?;
@@ -152,7 +152,7 @@ async fn a_stalled_consumer_says_what_it_waits_for() -> Result<()> {
     };
     ensure!(got < COUNT, "all {got} came at once");
     assert_eq!(Some(&stalled), asked.as_ref());
-    // An answer to something else changes nothing; the right one does.
+    // A reply to an unknown flow control subject is ignored; a reply to the stalled one resumes delivery.
     api.send("$JS.FC.s.c.999999", "").await?;
     api.send(&stalled, "").await?;
     while got < COUNT {

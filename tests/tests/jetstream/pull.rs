@@ -1,4 +1,4 @@
-//! Pull consumers: what a request gets, and how it ends.
+//! Pull consumers: delivery to pull requests, and the statuses that end them.
 
 use std::time::Duration;
 

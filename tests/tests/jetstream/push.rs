@@ -1,4 +1,4 @@
-//! Push consumers: where they deliver, how they are held back, and where they begin.
+//! Push consumers: deliver subjects and groups, flow control and deliver policies.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// The next message that is no status.
+/// Returns the next data message, skipping heartbeats and replying to flow control requests.
 async fn next_message(api: &mut Api, sid: &str) -> Result<Message> {
     loop {
         let message = api.next(sid).await?;

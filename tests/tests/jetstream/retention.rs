@@ -1,4 +1,4 @@
-//! Streams that keep a message only as long as somebody needs it.
+//! Work queue and interest retention.
 
 use anyhow::Result;
 use mainstem_tests::jetstream::{Api, consumer_config, numbers, start};

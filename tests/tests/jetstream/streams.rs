@@ -1,4 +1,4 @@
-//! Limits of streams, what removes messages, and what a publisher is told.
+//! Stream limits, message removal (purge, delete, rollup) and PubAck errors.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use mainstem_tests::jetstream::{Api, start, stream_config};
 use mainstem_tests::server::Signal;
 use serde_json::{Value, json};
 
-/// Refusals to store a message for the stream's limits.
+/// JetStream error code for a publish that exceeds the stream's limits.
 const STORE_FAILED: u64 = 10077;
 
 fn range(state: &Value) -> (u64, u64, u64) {
@@ -15,7 +15,7 @@ fn range(state: &Value) -> (u64, u64, u64) {
     (number("messages"), number("first_seq"), number("last_seq"))
 }
 
-/// The error of a publish: its code and text.
+/// Publishes a message that must be refused, and returns the error code and description.
 async fn refusal(api: &mut Api, subject: &str, payload: &[u8]) -> Result<(u64, String)> {
     let ack = api.put(subject, &[], payload).await?;
     let error = &ack["error"];

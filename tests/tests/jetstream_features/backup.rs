@@ -1,4 +1,4 @@
-//! `nats stream backup` and `restore`, and `mainstem backup` and `restore`.
+//! Tests of `nats stream backup` and `restore`, and of `mainstem backup` and `restore`.
 
 use std::path::Path;
 use std::process::Command;
@@ -53,7 +53,7 @@ async fn login(server: &Server, user: &str) -> Result<Api> {
     Api::login(server, &format!(r#""user":"{user}","pass":"{user}""#)).await
 }
 
-/// About 600 KiB that do not compress.
+/// Publishes about 600 KiB of incompressible data.
 async fn fill(api: &mut Api) -> Result<()> {
     for number in 0..30_u32 {
         let payload: Vec<u8> = (0..5000)
@@ -102,7 +102,7 @@ async fn send_chunk(api: &mut Api, subject: &str, chunk: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Leaves out the empty chunk that completes a restore, and returns the subject for it.
+/// Starts a restore and uploads the archive, without the empty chunk that completes it. Returns the upload subject.
 async fn upload(api: &mut Api, route: &str, request: &Value, archive: &[u8]) -> Result<String> {
     let accepted = api.done(route, request).await?;
     let subject = accepted["deliver_subject"].as_str().context("no subject")?;

@@ -91,7 +91,7 @@ async fn batches_and_counters_survive_disruptions() -> Result<()> {
             let subject = support::retry("the batches are stored", async || {
                 attempt += 1;
                 let (id, subject) = (attempt.to_string(), format!("s.{attempt}"));
-                // Larger than a normal log entry.
+                // The filler makes the batch larger than a normal log entry.
                 stage(
                     &mut api,
                     &subject,
@@ -104,7 +104,7 @@ async fn batches_and_counters_survive_disruptions() -> Result<()> {
                 let ack = commit(&mut api, &subject, &id, 50).await?;
                 ensure!(ack["error"].is_null(), "{ack}");
                 assert_eq!(ack["count"], 50);
-                // Each round repeats the increments of the earlier ones.
+                // Each round resends the message IDs of earlier rounds, which must be deduplicated.
                 let headers =
                     |seq: u64| vec![("Nats-Incr", "1".to_owned()), ("Nats-Msg-Id", seq.to_string())];
                 let ack = ingest(&mut api, "s.fast", &id, round * 20, headers).await?;

@@ -11,7 +11,7 @@ use crate::support;
 
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// The size of the largest complete table below a directory.
+/// Returns the size of the largest fully written SST file under `path`.
 fn largest_table(path: &Path) -> Result<u64> {
     const FOOTER_MAGIC: [u8; 8] = 0x88e2_41b7_85f4_cff7_u64.to_le_bytes();
     if path.is_dir() {

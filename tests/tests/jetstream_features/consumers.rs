@@ -29,13 +29,13 @@ fn grouped(policy: &str) -> Value {
     json!({"priority_policy": policy, "priority_groups": ["g"], "priority_timeout": HOUR_NS})
 }
 
-/// The first message or status that a pull gets.
+/// Sends a pull request and returns its first message or status.
 async fn pull(api: &mut Api, consumer: &str, request: Value) -> Result<Message> {
     let sid = api.pull("s", consumer, request).await?;
     api.next(&sid).await
 }
 
-/// A pull that must get no message. It is repeated while an election leaves it unanswered.
+/// Checks that a pull request expires without a message. Retries while an election is in progress.
 async fn starved(api: &mut Api, consumer: &str, mut request: Value) -> Result<()> {
     request["expires"] = 50_000_000.into();
     let answer = retry("the pull ends", async || {

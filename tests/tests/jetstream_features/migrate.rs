@@ -1,4 +1,4 @@
-//! `mainstem migrate nats`. The origin is the nats-server that `MIGRATE_FROM` names, or else this broker.
+//! Tests of `mainstem migrate nats`. The origin is the nats-server binary named by `MIGRATE_FROM`, or else this broker.
 
 use std::process::{Command, Output};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -26,7 +26,7 @@ fn migrate(from: &Server, to: &Server, options: &[&str]) -> Result<Output> {
         .output()?)
 }
 
-/// Returns what a successful run has printed.
+/// Runs a migration that must succeed, and returns its stdout and stderr.
 fn succeed(from: &Server, to: &Server, options: &[&str]) -> Result<String> {
     let output = migrate(from, to, options)?;
     ensure!(output.status.success(), "{output:?}");
@@ -206,7 +206,7 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
     old.consume("jobs", "c", 5).await?;
     until(old, "jobs", "/state/messages", 0).await?;
 
-    // The positions must not depend on the origin being part of the same run.
+    // Source positions must be correct even if their origin stream was migrated in an earlier run.
     succeed(&origin, &target, &["--stream=o"])?;
     let printed = succeed(&origin, &target, &[])?;
     assert!(
@@ -228,7 +228,8 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
     Ok(())
 }
 
-/// nats-server acknowledges for a source only now and then. This broker does so at once, so the test imports that state itself.
+/// nats-server acknowledges sourced messages only periodically, so its holding consumer can lag behind the copy. This broker
+/// acknowledges immediately, so the test imports the lagging state directly.
 #[tokio::test]
 async fn an_imported_hold_releases_only_what_was_copied() -> Result<()> {
     let target = jetstream::start("")?;
@@ -289,7 +290,7 @@ async fn a_schedule_continues_at_its_next_deadline() -> Result<()> {
     succeed(&origin, &target, &["--keep-open"])?;
     let last_daily = json!({"last_by_subj": "s.daily"});
     let fired = support::request(old, "STREAM.MSG.GET.s", &last_daily).await?;
-    // As a worker's acknowledgement would.
+    // Delete the fired message, as a work queue ack would.
     old.done("STREAM.MSG.DELETE.s", &json!({"seq": fired["message"]["seq"]}))
         .await?;
 
@@ -382,7 +383,8 @@ async fn missing_or_different_messages_fail_a_run() -> Result<()> {
         old.stream(name, json!({})).await?;
         old.fill(&format!("{name}.a"), 3).await?;
     }
-    // This broker tags the properties of other protocols by padding.
+    // This broker uses whitespace padding in headers to tag the properties of other protocols. Padded user headers must still be
+    // copied unchanged.
     old.put("intact.a", &[("Padded", " a"), ("More", "   b")], "4")
         .await?;
     succeed(&origin, &target, &["--keep-open"])?;

@@ -96,7 +96,7 @@ async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
             json!({"subjects": [format!("{name}.to.>"), format!("{name}.copy")], "republish": republish}),
         )
         .await?;
-        // Large enough to be forwarded alone, and small enough for the backlog to stay full without it.
+        // Large enough to be forwarded on its own, but small enough that the backlog stays full once it is removed.
         api.stored(&format!("{name}.to.blocked"), &"x".repeat(530_000))
             .await?;
     }
@@ -124,7 +124,7 @@ async fn a_cycle_through_two_streams_ends() -> Result<()> {
     await_messages(&mut api, "b", 8).await
 }
 
-/// Each copy is republished by its destination too, so it needs room in an outbox that waits for the sender's.
+/// Each destination republishes the copies it receives, so each stream's full outbox waits for space in the other's.
 #[tokio::test]
 async fn a_cycle_of_full_outboxes_drains_without_loss() -> Result<()> {
     let server = start("")?;
@@ -143,7 +143,7 @@ async fn a_cycle_of_full_outboxes_drains_without_loss() -> Result<()> {
     let payload = vec![b'x'; 1_000_000];
     let mut stored = 0;
     for name in ["a", "b"] {
-        // Its copy is refused until the gate is purged, and holds back those behind it.
+        // The copy of this message is refused until the `gate` subject is purged, which blocks all later copies.
         api.stored(&format!("{name}.to.gate"), "").await?;
         while api
             .request(&format!("{name}.to.to.{stored}"), &[], &payload)

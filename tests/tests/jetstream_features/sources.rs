@@ -70,7 +70,7 @@ async fn copies_survive_disruptions_on_both_sides() -> Result<()> {
                 .await?;
             }
             match step {
-                // One way only: a second move of the same stream has to wait.
+                // Skip the move back to three replicas: a second move of the same stream would have to wait.
                 Some((Disruption::Move, stream)) => support::set_replicas(cluster, stream, 1).await?,
                 Some((disruption, stream)) => api = disruption.apply(cluster, stream).await?,
                 None => {}
@@ -119,7 +119,7 @@ async fn a_missing_or_recreated_origin_is_followed() -> Result<()> {
     api.fill("o.a", 2).await?;
     until(api, "s", "/state/messages", 7).await?;
     until(api, "m", "/mirror/error/err_code", 10029).await?;
-    // The position does not depend on the copied messages.
+    // The source position survives a purge of the copied messages.
     api.done("STREAM.PURGE.s", &Value::Null).await?;
     server.restart(Signal::KILL)?;
     let api = &mut Api::open(&server).await?;
@@ -150,7 +150,7 @@ async fn a_source_that_is_added_again_starts_where_it_is_told() -> Result<()> {
         if *is_purged {
             api.done(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
         }
-        // The search for the last copy must get past the stream's own messages.
+        // Add direct publishes, which the search for the last copied message must skip.
         api.fill(name, 300).await?;
     }
     api.stored("o.a", "4").await?;

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 /// A request that reaches a failing leader may never be answered.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Repeats an idempotent attempt until it succeeds, for a bounded time.
+/// Retries an idempotent operation until it succeeds or the overall timeout expires.
 pub async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     operator::until(what, async || {
         timeout(ATTEMPT_TIMEOUT, attempt()).await?.map(Some)

@@ -10,7 +10,7 @@ use crate::support::{self, Disruption};
 
 const HOUR_NS: u64 = 3_600_000_000_000;
 
-/// Stores a message once, however often it is retried.
+/// Publishes with retries, using a message ID so that the message is stored once. Returns its sequence.
 async fn put(api: &mut Api, subject: &str, headers: &[(&str, &str)]) -> Result<u64> {
     let id = format!("{subject}-{}", headers.len());
     let headers = [headers, &[("Nats-Msg-Id", id.as_str())]].concat();
@@ -34,7 +34,7 @@ async fn schedule(api: &mut Api, name: &str, pattern: &str) -> Result<u64> {
     .await
 }
 
-/// Waits until the messages on `filter` pass the test, and returns them.
+/// Waits until the stream's messages matching `filter` satisfy `predicate`, and returns them.
 async fn until(
     api: &mut Api,
     (stream, filter): (&str, &str),
@@ -78,7 +78,8 @@ async fn schedules_fire_once_across_disruptions() -> Result<()> {
         )
         .await?;
         schedule(&mut api, "tick", "* * * * * *").await?;
-        // After the deletion, no message shows that this schedule was stopped.
+        // Overwrite the schedule and delete the overwriting message. The schedule must stay stopped although no stored message
+        // records that.
         schedule(&mut api, "stopped", "@every 1s").await?;
         let seq = put(&mut api, "s.schedule.stopped", &[]).await?;
         support::retry("deleted", async || {
@@ -170,7 +171,7 @@ async fn copies_expire_once_their_stream_allows_it() -> Result<()> {
             json!({"mirror": {"name": "s", "filter_subject": "s.a"}, "allow_direct": true}),
         )
         .await?;
-        // It repeats until a message is copied before it expires.
+        // Use a repeating schedule, so that at least one fired message is mirrored before its TTL expires.
         put(
             &mut api,
             "s.schedule",

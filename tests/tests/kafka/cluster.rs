@@ -1,4 +1,4 @@
-//! Three nodes are one broker, also when one is killed.
+//! Kafka on a three-node cluster: metadata, failover and leader epochs.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -24,7 +24,7 @@ fn each_node_tells_of_all_and_leads_some() -> Result<()> {
     Ok(())
 }
 
-/// Each node in turn, so that one of them leads the partition, and one the groups.
+/// Kills each node in turn, to cover the loss of both the partition leader and the group coordinator.
 #[test]
 fn producers_and_groups_go_on_without_a_node() -> Result<()> {
     for victim in 0..3 {
@@ -39,7 +39,7 @@ fn producers_and_groups_go_on_without_a_node() -> Result<()> {
         let begun = lines.next().context("it said nothing")??;
         assert_eq!(begun, "half");
         drop(nodes.remove(victim));
-        // What went wrong stands in the other output.
+        // If the client fails, its stderr has the reason.
         let told = lines.next().transpose()?.unwrap_or_default();
         let output = client.wait_with_output()?;
         let logs: Vec<String> = nodes.iter().map(Server::log).collect();
@@ -53,7 +53,7 @@ fn producers_and_groups_go_on_without_a_node() -> Result<()> {
     Ok(())
 }
 
-/// Asks a node until it tells of so many brokers.
+/// Polls a node's metadata until it lists `count` brokers.
 fn await_brokers(node: &Server, count: usize) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -73,7 +73,7 @@ fn a_node_that_reaches_no_majority_still_tells_of_the_others() -> Result<()> {
     nodes.truncate(2);
     await_brokers(&nodes[0], 2)?;
     nodes.truncate(1);
-    // Longer than the addresses of the others are taken for good.
+    // This produce takes longer to fail than the cached addresses of the other nodes stay fresh (2 s).
     ensure!(
         kcat(
             &nodes[0],
@@ -87,7 +87,7 @@ fn a_node_that_reaches_no_majority_still_tells_of_the_others() -> Result<()> {
     Ok(())
 }
 
-/// Asks until all nodes tell of one leader, in an epoch behind this one.
+/// Polls until all nodes report the same leader with an epoch greater than `after`, and returns that epoch.
 fn await_epoch(nodes: &[Server], after: i32) -> Result<i32> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -100,7 +100,7 @@ fn await_epoch(nodes: &[Server], after: i32) -> Result<i32> {
     }
 }
 
-/// With one replica, two of the nodes know of the leader only what it tells them.
+/// With one replica, the other two nodes are outside the Raft group and learn the epoch only from the leader.
 #[test]
 fn the_epoch_grows_with_each_leader_and_each_move() -> Result<()> {
     let nodes = start_cluster()?;

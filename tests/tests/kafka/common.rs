@@ -1,11 +1,11 @@
-//! Helpers of the tests that use several protocols.
+//! Helpers shared by the Kafka tests.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Endpoint, Protocol, retry};
 use mainstem_tests::server::{PATIENCE, Server, Signal};
 use mainstem_tests::watch;
 
-/// A user's password is its name.
+/// Returns the server's addresses for connecting as `user`, whose password equals its name.
 pub fn endpoint(server: &Server, user: &str) -> Endpoint {
     let addresses = Protocol::ALL.map(|protocol| server.address(protocol.name()).unwrap());
     Endpoint {
@@ -28,7 +28,7 @@ pub fn reload(server: &Server, yaml: &str) -> Result<()> {
     })
 }
 
-/// Waits for a line of the Kafka metrics, given without their prefix.
+/// Waits for a metrics line, given without its `mainstem_kafka_` prefix.
 pub fn await_metric(server: &Server, line: &str) -> Result<()> {
     tokio::runtime::Runtime::new()?.block_on(watch::until_metric(server, &format!("mainstem_kafka_{line}")))
 }
@@ -41,7 +41,7 @@ pub fn ints(numbers: &[i32]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
-/// A list that repeats one item.
+/// Encodes a Kafka array of `count` copies of `item`.
 pub fn list(count: usize, item: &[u8]) -> Vec<u8> {
     [ints(&[count as i32]), item.repeat(count)].concat()
 }

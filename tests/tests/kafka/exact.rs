@@ -1,4 +1,4 @@
-//! Transactions, compaction, times and groups of KIP-848, by `clients/python/kafka_exact.py`.
+//! Transactions, compaction, timestamp lookup and KIP-848 groups, mostly checked by `clients/python/kafka_exact.py`.
 
 use std::process::Command;
 

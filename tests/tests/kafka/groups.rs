@@ -1,4 +1,4 @@
-//! Groups of consumers, request by request: what comes between two of them that libraries send as one.
+//! Consumer groups driven by raw requests, to test events between requests that client libraries send back to back.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::Api;
@@ -24,7 +24,7 @@ fn number(answer: &[u8], at: usize) -> Result<i16> {
     Ok(i16::from_be_bytes(*bytes.context("the answer is short")?))
 }
 
-/// Joins the group `g`, for half an hour without a word. Up to version 3 no id is needed for that.
+/// Sends JoinGroup for group `g` with 30-minute session and rebalance timeouts. Up to version 3, a member ID is not required.
 fn join(client: &mut Client, version: i16, member: &str) -> Result<()> {
     let half_an_hour = 1_800_000_i32.to_be_bytes();
     let message = [
@@ -40,10 +40,10 @@ fn join(client: &mut Client, version: i16, member: &str) -> Result<()> {
     client.send(JOIN_GROUP, version, &message.concat())
 }
 
-/// The error's code, and the id of the member.
+/// Reads a JoinGroup response, and returns its error code and member ID.
 fn joined(client: &mut Client) -> Result<(i16, String)> {
     let answer = client.answer()?;
-    // Behind the generation stand the protocol, the leader and the member.
+    // The generation ID is followed by the protocol name, the leader ID and the member ID.
     let mut at = 10;
     for _ in 0..2 {
         at += 2 + number(&answer, at)? as usize;
@@ -52,7 +52,7 @@ fn joined(client: &mut Client) -> Result<(i16, String)> {
     Ok((number(&answer, 4)?, String::from_utf8(member.to_vec())?))
 }
 
-/// The node that coordinates the group.
+/// Returns the coordinator of group `g`.
 async fn coordinator(nodes: &[Server]) -> Result<&Server> {
     let mut client = Client::open(&nodes[0])?;
     operator::until("a coordinator", async || {
@@ -65,8 +65,8 @@ async fn coordinator(nodes: &[Server]) -> Result<&Server> {
     .await
 }
 
-/// The node that coordinates the group, and a member that waits there for another one to join again. `None`: another node has taken
-/// the lead meanwhile, as happens when a cluster is young.
+/// Starts a rebalance that cannot complete. Returns the coordinator, and a client whose JoinGroup waits for another member to
+/// rejoin. Returns `None` if the coordinator changed meanwhile, which is common in a new cluster.
 async fn waiting(nodes: &[Server]) -> Result<Option<(&Server, Client)>> {
     let node = coordinator(nodes).await?;
     let (mut silent, mut waiting) = (Client::open(node)?, Client::open(node)?);
@@ -112,7 +112,7 @@ async fn the_id_of_a_new_member_is_kept_for_it() -> Result<()> {
     join(&mut client, 4, "")?;
     let (code, member) = joined(&mut client)?;
     assert_eq!(code, MEMBER_ID_REQUIRED);
-    // Whoever looks at the groups has those forgotten that nobody needs.
+    // A metrics scrape evicts unused groups. It must keep this one, which has a pending member ID.
     let metrics = watch::text(&server, "/metrics")?;
     ensure!(metrics.contains("mainstem_kafka_"), "{metrics}");
     join(&mut client, 4, &member)?;

@@ -17,7 +17,8 @@ fn java() -> Result<Command> {
     Ok(command)
 }
 
-/// A tool with its arguments, and a part of what it prints. Each gets two lines as its input.
+/// One step per line: a tool and its arguments, then `|` and a substring of its expected output. Every tool gets two lines on
+/// stdin.
 const STEPS: &str = "\
 TopicCommand --create --topic t --partitions 2 --config segment.bytes=10000000 | Created topic t
 TopicCommand --describe --topic t | PartitionCount: 2

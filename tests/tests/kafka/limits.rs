@@ -22,7 +22,7 @@ const CAP_BYTES: u64 = 1 << 30;
 const MESSAGE_TOO_LARGE: i16 = 10;
 const POLICY_VIOLATION: [u8; 2] = [0, 44];
 
-/// A broker with the topic `t`. An allocation above the cap aborts it.
+/// Starts a broker with topic `t` and a memory limit of `CAP_BYTES`. Exceeding the limit aborts the process.
 fn start_capped(yaml: &str) -> Result<Server> {
     // By default jemalloc keeps freed address space mapped, which the cap would count.
     let server = launch(&format!("limits: {{workers: 2}}\n{yaml}"))?
@@ -50,7 +50,7 @@ fn assert_healthy(server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// A record without key and headers, whose lengths are padded to four bytes.
+/// Encodes a record without key or headers. Its length varints are padded to four bytes.
 fn record(value_bytes: usize) -> Vec<u8> {
     let length = |bytes: usize| {
         [0, 7, 14, 21].map(|shift| ((2 * bytes) >> shift) as u8 & 0x7f | if shift < 21 { 0x80 } else { 0 })
@@ -142,7 +142,7 @@ fn half_sent_requests_of_any_protocol_share_a_budget() -> Result<()> {
             server.log()
         );
         drop(held);
-        // The budget is free again.
+        // Closing the connections releases the budget.
         let large = retry(PATIENCE, || {
             Client::open(&server)?.produce("unknown", &vec![0; 8 << 20])
         })

@@ -11,7 +11,7 @@ use crate::certificates::Authority;
 use crate::common::reload;
 
 const HOST: &str = "127.0.0.1";
-/// By their names in the ports file.
+/// Listener names, as in the ports file.
 const LISTENERS: [&str; 12] = [
     "nats",
     "mqtt",
@@ -38,7 +38,7 @@ fn tls(authority: &Authority, verify: bool) -> Value {
     })
 }
 
-/// Every listener with these TLS settings.
+/// Returns a configuration that applies `tls` to every listener.
 fn config(tls: &Value) -> Value {
     let mut config = json!({"auth": {"users": [{"name": "app", "password": "app"}]}});
     for section in [
@@ -99,7 +99,7 @@ fn certificates_stay_required_beside_a_plaintext_port_with_passwords() -> Result
     }
     run("logins", &authority, &attempts)?;
 
-    // Valid by itself, but the plaintext ports cannot close before a restart.
+    // This configuration is valid at startup, but not on reload, because closing the plaintext ports needs a restart.
     let mut certificates_only = tls(&authority, true);
     certificates_only["plaintext_port"] = json!("off");
     let mut open = config(&certificates_only);

@@ -1,4 +1,4 @@
-//! Kafka: stock clients, and requests that no client sends.
+//! Kafka frontend tests, using stock clients and raw protocol requests.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
 #[allow(dead_code, reason = "shared with the TLS tests")]

@@ -1,4 +1,4 @@
-//! What no client sends: each costs its sender the connection, and nobody else anything.
+//! Malformed and unusual requests: they affect only the sender's connection.
 
 use std::io::Write as _;
 
@@ -21,7 +21,7 @@ fn who_does_not_speak_kafka_is_cut() -> Result<()> {
         &[255; 8][..],
         b"GET / HTTP/1.1\r\n\r\n",
         &[0, 0, 0, 2, 0, 3],
-        // More than a request may have.
+        // A length prefix above the request size limit.
         &[127, 0, 0, 0],
     ] {
         let mut client = Client::open(&server)?;
@@ -31,7 +31,7 @@ fn who_does_not_speak_kafka_is_cut() -> Result<()> {
     for (key, version, message) in [
         (1000, 0, &b""[..]),
         (METADATA, 99, b""),
-        // Two thousand million topics, of which none is there.
+        // An array that declares two billion topics but contains none.
         (METADATA, 1, &[127, 255, 255, 255]),
         (METADATA, 1, &[0, 0, 0, 1, 0, 9, b'x']),
         (PRODUCE, 7, &[255, 255, 255, 255, 0, 0, 0, 0, 127, 255, 255, 255]),
@@ -54,9 +54,9 @@ fn a_client_from_the_future_is_told_what_there_is() -> Result<()> {
     let mut client = Client::open(&server)?;
     client.send(API_VERSIONS, 99, b"whatever")?;
     let answer = client.answer()?;
-    // In the first version: error 35, and a list of this one request with its versions.
+    // A version 0 response: UNSUPPORTED_VERSION (35), listing only the supported versions of ApiVersions.
     assert_eq!(answer[..], [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
-    // And goes on with that.
+    // The client can retry with a supported version on the same connection.
     client.send(API_VERSIONS, 0, b"")?;
     assert_eq!(client.answer()?[..2], [0, 0]);
     Ok(())
@@ -110,7 +110,7 @@ fn a_numbered_batch_that_comes_again_is_stored_once() -> Result<()> {
     Ok(())
 }
 
-/// The checksum of what is between is right, so this is what a client may send.
+/// Builds a gzip batch of `count` copies of `record`, with a valid header and checksum.
 pub fn packed(count: i32, record: &[u8]) -> Result<Vec<u8>> {
     let mut batch = batch((-1, 0), &[]);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
@@ -135,7 +135,8 @@ async fn few_bytes_may_be_many_records() -> Result<()> {
     let many = packed(5000, &record)?;
     assert!(many.len() < 1000, "{}", many.len());
     assert_eq!(client.produce("t", &many)?, (0, 1));
-    // Each message counts, or the log would forget them all.
+    // The batch is stored uncompressed: a stream accounts whole bytes per message, and would reclaim a batch with less than one
+    // byte each.
     let mut api = Api::open(&server).await?;
     let state = api.state("t").await?;
     assert_eq!(state["messages"], 5001);
@@ -144,7 +145,7 @@ async fn few_bytes_may_be_many_records() -> Result<()> {
     assert_eq!(read.lines().count(), 5001);
     assert!(read.ends_with("4999 x\n5000 x\n"));
     assert_eq!(client.produce("t", &packed(100_000, &record)?)?.0, 0);
-    // More than a batch may have, and more than it may be.
+    // MESSAGE_TOO_LARGE (10): first for too many records, then for a batch that is too large once stored uncompressed.
     assert_eq!(client.produce("t", &packed(200_000, &record)?)?.0, 10);
     let long = [&[0xc8, 1, 0, 0, 0, 1, 0xba, 1][..], &[b'x'; 93], &[0]].concat();
     assert_eq!(client.produce("t", &packed(100_000, &long)?)?.0, 10);

@@ -10,7 +10,7 @@ use mainstem_tests::kafka::{self, address, addresses, bootstrap, kcat, run, star
 use mainstem_tests::server::{Server, Signal};
 use serde_json::json;
 
-/// Restarts the nodes for each line that the program prints.
+/// Runs `checks` of the Python program, and restarts all nodes whenever it prints `restart`.
 fn check(nodes: &mut [Server], checks: &str) -> Result<()> {
     let mut command = Client::Python.program("kafka_parity")?;
     command.arg(bootstrap(&addresses(nodes)?)).args(checks.split(' '));

@@ -1,4 +1,4 @@
-//! Records as kcat, and clients of NATS, see them.
+//! Records as seen by kcat and by NATS clients.
 
 use anyhow::{Context, Result};
 use mainstem_tests::jetstream::{Api, texts};
@@ -46,7 +46,7 @@ fn what_was_acknowledged_outlives_a_crash() -> Result<()> {
 fn what_several_readers_take_of_the_disk_comes_whole_and_in_order() -> Result<()> {
     let server = start("streams: { tail: 1MiB, log_cache: 1MiB }")?;
     let mut sent = String::new();
-    // Entries are far larger and far smaller than those around them, and others stand between them.
+    // Vary the log entry sizes widely, and interleave entries of another topic.
     for (round, batch) in [3, 900, 40, 600, 1, 250].into_iter().enumerate() {
         let line = |number| format!("{round} {number:01000}\n");
         let some: String = (0..1800).map(line).collect();
@@ -74,7 +74,7 @@ fn what_a_consumer_asks_for_next_is_read_before_it_does() -> Result<()> {
     let mut client = Client::open(&server)?;
     let mut disk_reads_after = |offset, max_bytes| -> Result<u64> {
         assert!(client.fetch("t", offset, max_bytes)? > 1000);
-        // This is answered when all is done that the fetch has begun.
+        // The next request on the connection is handled only after the fetch's read-ahead has finished.
         client.leader("t")?;
         let metrics = watch::text(&server, "/metrics")?;
         let mut lines = metrics.lines();
@@ -104,11 +104,11 @@ async fn clients_of_nats_read_a_topic_one_record_at_a_time() -> Result<()> {
         (got[4].header("Kafka-Key"), got[4].header("kind")),
         (Some("k2"), Some("x"))
     );
-    // It captures nothing.
+    // A topic's stream does not capture NATS publishes.
     api.send("a.b", "live").await?;
     api.send("a=b", "live").await?;
     assert_eq!(api.state("a=b").await?["messages"], 6);
-    // What is removed there is never seen here.
+    // A message deleted through JetStream is not returned to Kafka consumers.
     let gone = json!({"seq": 2});
     api.done("STREAM.MSG.DELETE.a=b", &gone).await?;
     let left = kcat(&server, &["-t", "a.b", "-C", "-e", "-q", "-f", "%o %k %s\n"], "")?;
@@ -130,7 +130,7 @@ async fn a_stream_of_nats_is_a_topic() -> Result<()> {
     };
     assert_eq!(read(&[])?, "0 orders.new a book\n1 orders.old a pen\n");
     assert_eq!(read(&["-o", "1"])?, "1 orders.old a pen\n");
-    // A record names no subject.
+    // A record has no subject, so producing to a stream with a wildcard subject is refused.
     let refused = kcat(&server, &["-t", "ORDERS", "-P"], "x\n").unwrap_err();
     assert!(format!("{refused:#}").contains("topic"), "{refused:#}");
     api.stream("ONE", json!({"subjects": ["one.only"]})).await?;

@@ -50,7 +50,8 @@ fn crashes_neither_lose_nor_duplicate() -> Result<()> {
         let mut sent = String::new();
         for round in 0..4 {
             let victim = round % nodes.len();
-            // The position is committed at intervals, so it lags behind the last of many small batches.
+            // The forwarder commits its position periodically, so after many small batches the crash leaves it behind the last
+            // forwarded record.
             let lines: String = (0..100).map(|number| format!("{round}-{number}\n")).collect();
             kcat(
                 &nodes[victim],
@@ -79,7 +80,7 @@ fn crashes_neither_lose_nor_duplicate() -> Result<()> {
             let mut seen = Vec::new();
             for line in sent.lines() {
                 let mut message = reader.receive()?;
-                // Leader balancing may redeliver what was stored once.
+                // Leader balancing can redeliver a message that was stored only once.
                 while message.redelivered && seen.contains(&message.body) {
                     message = reader.receive()?;
                 }
@@ -173,7 +174,7 @@ fn a_missing_partition_refuses_publishers_until_creation_is_retried() -> Result<
     let mut publish =
         || (0..8).try_for_each(|key| publisher.publish(&format!("in.{key}"), &Message::new("x")));
     assert!(publish().is_err());
-    // As an interrupted creation leaves it.
+    // Simulate the metadata that an interrupted topic creation leaves behind.
     set_metadata(&server, "t", "mainstem.incomplete", "true")?;
     publish()?;
     assert!(admin.create_topic("t", &settings).is_err());

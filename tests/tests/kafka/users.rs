@@ -1,4 +1,4 @@
-//! Users, and what they may do.
+//! Kafka authentication and permissions.
 
 use anyhow::Result;
 use mainstem_tests::jetstream::Api;
@@ -49,7 +49,7 @@ fn users_log_in_by_each_mechanism() -> Result<()> {
         let list = of("root", "wrong", mechanism, &["-L", "-m", "3"]);
         assert!(run(&server, &list, "").is_err());
     }
-    // Without a login, nothing is answered.
+    // Unauthenticated clients get no metadata.
     assert!(kcat(&server, &["-L", "-m", "3"], "").is_err());
     Ok(())
 }
@@ -77,7 +77,7 @@ fn permissions_are_those_of_subjects() -> Result<()> {
     Ok(())
 }
 
-/// Logs in by one message. `None`: it is refused.
+/// Authenticates with a single SASL message. Returns `None` if the login is refused.
 pub fn login(server: &Server, mechanism: &str, message: &str) -> Result<Option<Client>> {
     let mut client = Client::open(server)?;
     client.send(
@@ -121,7 +121,7 @@ fn a_user_sees_its_permissions_as_acls() -> Result<()> {
         )?;
     }
     let mut client = login(&server, "PLAIN", "\0alice\0s3cret")?.unwrap();
-    // To read, to write, and to delete: whatever else an ACL says.
+    // DescribeAcls filtered only by operation: READ (3), WRITE (4) and DELETE (6).
     for (operation, wanted) in [
         (3, [true, false, false]),
         (4, [true, true, false]),

@@ -1,4 +1,4 @@
-//! Start, lame duck, drain and stop of a broker.
+//! Broker startup, lame duck mode, draining and shutdown.
 
 mod reload;
 
@@ -11,7 +11,7 @@ use mainstem_tests::wire::{Frame, Wire};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-/// The next INFO that says this; whatever else comes before it is skipped.
+/// Returns the next INFO that satisfies `predicate`, skipping other frames. Fails on `-ERR`.
 async fn info_with(wire: &mut Wire<TcpStream>, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     loop {
         match wire.frame().await? {
@@ -22,7 +22,7 @@ async fn info_with(wire: &mut Wire<TcpStream>, holds: impl Fn(&Value) -> bool) -
     }
 }
 
-/// Blocks the test: there is nothing else to do for it.
+/// Waits for the server to exit, and checks its status. This blocks the runtime, which has no other work by then.
 fn exits_with_success(mut server: Server) -> Result<()> {
     let status = server.await_exit().with_context(|| server.log())?;
     ensure!(status.success(), "{status}:\n{}", server.log());
@@ -49,7 +49,7 @@ async fn lame_duck(server: Server) -> Result<()> {
         TcpStream::connect(address).await.is_err(),
         "a lame duck accepts connections"
     );
-    // Until its turn comes, a connection works.
+    // Existing connections keep working until the server closes them.
     other.publish("a", "still here").await?;
     assert_eq!(one.message().await?.payload, b"still here");
     assert_eq!(one.end().await?, [""; 0]);
@@ -59,7 +59,7 @@ async fn lame_duck(server: Server) -> Result<()> {
 
 #[tokio::test]
 async fn a_lame_duck_tells_closes_and_ends() -> Result<()> {
-    // The shortest that nats-server's file allows; two clients take a second each.
+    // 30 s is the minimum duration in a nats-server configuration. Closing the two clients takes one second each.
     lame_duck(start(
         "lame_duck_duration: \"30s\"\nlame_duck_grace_period: \"3s\"",
     )?)
@@ -74,7 +74,7 @@ async fn a_lame_duck_of_serve_does_the_same() -> Result<()> {
     .await
 }
 
-/// As its Helm chart and systemd unit stop it.
+/// Uses the signal sequence of nats-server's Helm chart and systemd unit.
 #[tokio::test]
 async fn sigterm_does_not_end_a_lame_duck_and_sigint_does() -> Result<()> {
     for server in [
@@ -147,7 +147,7 @@ async fn the_drain_timeout_ends_the_patience_with_clients() -> Result<()> {
     exits_with_success(server)
 }
 
-/// Without a folder of its own each server has the same one.
+/// Without `store_dir`, both servers default to the same directory, so the second must pick another.
 #[tokio::test]
 async fn servers_whose_folder_nobody_named_do_not_share_one() -> Result<()> {
     let temporary = tempfile::tempdir()?;
@@ -167,7 +167,7 @@ async fn servers_whose_folder_nobody_named_do_not_share_one() -> Result<()> {
     Ok(())
 }
 
-/// A broker with a stream of some messages.
+/// Starts a broker with a stream `s` holding `MESSAGES` messages.
 async fn with_messages() -> Result<Server> {
     let server = Launch::jetstream(&binaries::broker()?, "")?.start()?;
     let mut api = Api::open(&server).await?;
@@ -186,7 +186,7 @@ async fn has_all_messages(server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// The store can not be opened before somebody writes into a pipe, which nobody does.
+/// Replaces the watermark file with a FIFO that has no writer, so that opening the store blocks forever.
 #[tokio::test]
 async fn sigterm_ends_a_start_that_waits_for_the_store() -> Result<()> {
     let mut server = with_messages().await?;

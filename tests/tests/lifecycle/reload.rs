@@ -1,4 +1,4 @@
-//! A running broker reads its configuration again.
+//! Configuration reload on a running broker.
 
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::server::{Launch, PATIENCE, Server, Signal};
@@ -24,7 +24,7 @@ async fn a_reload_cuts_users_that_are_gone_and_nobody_else() -> Result<()> {
     let mut goes = Wire::login(address, GOES).await?;
     stays.send("SUB a 1\r\n").await?;
     stays.round_trip().await?;
-    // Monitoring cannot change while it runs, so the file still has it.
+    // The monitoring listener cannot change on reload, so the new file must still declare it.
     let http = "http: \"127.0.0.1:-1\"\n";
     let users = "authorization { users [ {user: stays, password: p}, {user: new, password: p} ] }";
     reload(&server, &format!("{http}{users}"))?;
@@ -156,7 +156,7 @@ async fn a_reload_closes_who_may_not_be_there_any_more() -> Result<()> {
     Ok(())
 }
 
-/// As nats-server 2.14.5 counts them. Its reload also closes a connection that has exactly as many as it may.
+/// Matches nats-server 2.14.5, except that its reload also closes a connection that is exactly at the limit.
 #[tokio::test]
 async fn max_subs_of_an_account_is_of_each_connection_also_after_a_reload() -> Result<()> {
     const EXCEEDED: &str = "maximum subscriptions exceeded";
@@ -285,7 +285,7 @@ async fn secrets_that_change_are_read_again_without_a_signal() -> Result<()> {
     let address = server.nats_address()?;
     let mut client = Wire::login(address, r#""user":"a","pass":"old""#).await?;
     std::fs::write(&file, "new\n")?;
-    // Whoever came by the old one is cut.
+    // Clients that logged in with the old password are disconnected.
     assert_eq!(client.end().await?, ["Authorization Violation"]);
     server.await_log("Reloaded")?;
     ensure!(Wire::login(address, r#""user":"a","pass":"old""#).await.is_err());

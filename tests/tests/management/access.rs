@@ -50,7 +50,7 @@ fn await_status(client: &Client, expected: u16) -> Result<()> {
     })
 }
 
-/// Oldest first, read in small pages.
+/// Returns the matching audit entries as "user action outcome", oldest first. Uses small pages to exercise pagination.
 fn audit(client: &Client, search: &str) -> Result<Vec<String>> {
     let (mut lines, mut before) = (Vec::new(), json!(""));
     while let Some(id) = before.as_str() {

@@ -1,4 +1,4 @@
-//! What the audit log keeps, and what it must not contain.
+//! Audit log contents: which requests are recorded, and that message data never is.
 
 use anyhow::Result;
 use mainstem_tests::http::Client;
@@ -86,7 +86,7 @@ fn only_the_client_learns_why_its_message_is_invalid() -> Result<()> {
     let page = api.shows("audit?q=failed", &json!({"items": [failed, failed, failed]}))?;
     assert!(!page.to_string().contains("measles"), "{page}");
     server.await_log("exchange.publish")?;
-    // The AMQP frontend logs the property for which it closes a channel.
+    // The AMQP frontend logs the invalid property when it closes the channel, so ignore that line.
     let log = server.log().replace("invalid expiration 'measles?'", "");
     assert!(!log.contains("measles"), "{log}");
     Ok(())

@@ -1,4 +1,4 @@
-//! The memory that requests and pages take.
+//! Memory limits on admin API request bodies and result pages.
 
 use std::io::Write as _;
 
@@ -83,7 +83,7 @@ fn varint(number: usize) -> Vec<u8> {
     bytes
 }
 
-/// A gzip batch of one record, whose value has this size.
+/// Builds a gzip batch with one record whose value is `bytes` long.
 fn compressed_batch(bytes: usize) -> Result<Vec<u8>> {
     const HEADER_BYTES: usize = 61;
     let record = [&[0, 0, 0, 1][..], &varint(bytes), &vec![0; bytes], &[0]].concat();
@@ -135,8 +135,8 @@ fn a_page_holds_only_its_own_records_and_counts_against_the_budget() -> Result<(
     assert_eq!(page["items"].as_array().map(Vec::len), Some(6));
     assert_eq!(page["items"][0]["value"]["size"], RECORD_BYTES);
 
-    // Incomplete uploads occupy more than the three quarters of the budget that large requests share, even if one of them
-    // takes the overdraft and is no longer counted.
+    // These incomplete uploads exceed the share of the budget for large requests (three quarters), even if one of them is
+    // allowed to overdraw the budget and is no longer counted.
     let upload = api.0.with("content-length", "8000000");
     let uploads = (0..5)
         .map(|_| upload.open("POST", "/api/v1/messages", &vec![b' '; 1800 << 10]))

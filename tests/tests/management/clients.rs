@@ -1,4 +1,4 @@
-//! Traffic counters, MQTT sessions, lag, and what separates accounts.
+//! Admin API: traffic counters, MQTT sessions, consumer lag and account isolation.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::kafka;

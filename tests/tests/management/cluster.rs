@@ -1,4 +1,4 @@
-//! Any node answers for the cluster, also while others are down.
+//! Any node serves the admin API for the whole cluster, even while other nodes are down.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Client, Mqtt, Nats, Protocol, is_timeout, retry};
@@ -120,7 +120,7 @@ fn a_node_without_streams_reports_its_clients() -> Result<()> {
     let (api, mut endpoint) = (Api::of(&host)?, endpoint(&host, "app")?);
     endpoint.addresses[Protocol::Nats as usize] = guest.nats_address()?;
     let mut client = Nats::connect(&endpoint)?;
-    // The guest's reply takes three chunks.
+    // Enough subscriptions that the reply of the node without streams spans three chunks.
     let subjects = Vec::from_iter((100..300).map(|number| number.to_string().repeat(1_000)));
     subjects
         .iter()

@@ -1,4 +1,4 @@
-//! What the client commands print for binary data and control characters.
+//! Output of the client commands for binary data and control characters.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::kafka;
@@ -60,7 +60,7 @@ async fn json_keeps_the_binary_data_of_streams_queues_and_buckets() -> Result<()
 
 #[test]
 fn stream_and_kv_commands_escape_control_characters() -> Result<()> {
-    // JSON escapes the first by itself, but not the others.
+    // JSON encoding escapes ESC, but not the C1 control or the bidi override.
     const CONTROLS: &str = "\u{1b}\u{9b}\u{202e}";
     let server = kafka::start("")?;
     output(&server, "kv create b")?;

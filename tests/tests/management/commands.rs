@@ -7,7 +7,7 @@ use mainstem_tests::binaries;
 use mainstem_tests::server::Server;
 use serde_json::Value;
 
-/// `line` is split at spaces.
+/// Runs a client command against `server`. `line` is split into arguments at spaces.
 pub fn run(server: &Server, line: &str) -> Result<Output> {
     Ok(Command::new(std::fs::canonicalize(binaries::broker()?)?)
         .args(line.split(' '))
@@ -24,7 +24,7 @@ pub fn output(server: &Server, line: &str) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// The same with `--json`.
+/// Runs a command that must succeed with `--json`, and parses its output.
 pub fn json(server: &Server, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&output(server, &format!("{line} --json"))?)?)
 }

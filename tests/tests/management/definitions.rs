@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use crate::support::{cli, contains};
 
-/// The first queue and exchange exist with other settings.
+/// Creates a queue and an exchange named `old`, and returns definitions that redeclare them with different settings, along with
+/// new entities.
 fn prepare(server: &Server) -> Result<Value> {
     let api = Client::of(server, "management")?;
     api.json("PUT", "/api/queues/%2F/old", &json!({"durable": true}))?

@@ -1,4 +1,4 @@
-//! The stream commands and the streams that hold topics, queues and the broker's state.
+//! The CLI's `stream` commands protect the internal streams that back topics, queues and broker state.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::{http, kafka};

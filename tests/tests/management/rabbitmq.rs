@@ -21,7 +21,7 @@ fn take(mode: &str) -> Value {
     json!({"count": "5", "ackmode": mode, "encoding": "auto"})
 }
 
-/// Waits until the response has these values at these JSON pointers.
+/// Polls `path` until the response matches `fields`, a map from JSON pointer to expected value.
 fn expect(api: &Client, path: &str, fields: &Value) -> Result<Value> {
     retry(PATIENCE, || {
         let found = api.get(&format!("/api/{path}"))?.ok()?;
@@ -199,7 +199,7 @@ async fn connections_are_listed_and_closed() -> Result<()> {
         "queues/%2F/q",
         &json!({"/messages_unacknowledged": 1, "/consumers": 1, "/message_stats/deliver_get": 1}),
     )?;
-    // Typed clients fail without these fields, or with other types.
+    // Statically typed clients fail if these fields are missing or have other types.
     let consumer = json!({
         "/0/queue/name": "q", "/0/active": true, "/0/exclusive": false, "/0/prefetch_count": 1, "/0/arguments": {},
         "/0/consumer_timeout": 1_800_000, "/0/channel_details/peer_host": "127.0.0.1",

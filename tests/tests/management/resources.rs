@@ -1,4 +1,4 @@
-//! Streams, buckets, topics, queues, exchanges and bindings.
+//! Admin API operations on streams, buckets, topics, queues, exchanges and bindings.
 
 use std::collections::HashSet;
 

@@ -8,7 +8,7 @@ use mainstem_tests::server::{PATIENCE, Server};
 use mainstem_tests::{binaries, http};
 use serde_json::{Value, json};
 
-/// Paths are relative to `/api/v1/`.
+/// Admin API client. Its methods take paths relative to `/api/v1/`.
 pub struct Api(pub http::Client);
 
 impl Api {
@@ -16,7 +16,7 @@ impl Api {
         http::Client::of(server, "console").map(Self)
     }
 
-    /// The password equals the user name.
+    /// Returns a client authenticated as `user`, whose password equals its name.
     pub fn login(&self, user: &str) -> Self {
         Self(self.0.login(user, user))
     }
@@ -73,7 +73,7 @@ impl Api {
     }
 }
 
-/// Equality, except that objects may have further fields.
+/// Compares JSON values recursively, allowing objects in `found` to have extra fields.
 pub fn contains(found: &Value, expected: &Value) -> bool {
     match (found, expected) {
         (Value::Object(found), Value::Object(fields)) => fields
@@ -114,7 +114,7 @@ pub fn encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-/// A text field of a list's first item, encoded for a query.
+/// Returns a string field of the page's first item, percent-encoded for a query.
 pub fn first(page: &Value, field: &str) -> Result<String> {
     page["items"][0][field]
         .as_str()

@@ -1,4 +1,5 @@
-//! What NATS clients publish to a stream reaches sessions with QoS 1; and a PUBACK says that a user's stream has the message.
+//! MQTT and JetStream: acknowledged NATS publishes to a stream reach MQTT sessions at QoS 1, and a PUBACK means that any
+//! capturing stream has stored the message.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
@@ -21,12 +22,12 @@ async fn a_stored_publish_of_nats_reaches_clients_that_are_away() -> Result<()> 
         ("cmd/device/led", "on", 1)
     );
     device.disconnect().await?;
-    // A crash before the acknowledgement is stored would redeliver its message.
+    // Wait until the session is stored: a crash before its PUBACK is persisted would redeliver the message.
     broker.until_away("device").await?;
     for state in ["off", "on"] {
         nats.put("cmd.device.led", &[], state).await?;
     }
-    // Without an acknowledgement it is QoS 0, and only for who is there.
+    // A publish without a reply subject is QoS 0, and reaches only connected clients.
     nats.send("cmd.device.led", "lost").await?;
     nats.round_trip().await?;
     broker.crash()?;

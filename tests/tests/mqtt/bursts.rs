@@ -1,10 +1,10 @@
-//! What stock clients send at startup or after an outage.
+//! Packet bursts that stock clients send at startup or after an outage.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, frame, text};
 
-/// Messages on `topic` whose payloads are their packet IDs.
+/// Encodes one PUBLISH on `topic` per packet ID, with the ID as its payload.
 pub fn burst(topic: &str, qos: u8, dup: bool, ids: impl Iterator<Item = u16>) -> Vec<u8> {
     ids.flat_map(|packet_id| {
         Publish {
@@ -102,7 +102,7 @@ async fn connack_precedes_live_and_shared_messages() -> Result<()> {
             publisher.round_trip().await?;
         }
     };
-    // `connect` fails on any other first packet.
+    // `connect` fails if the first packet is not a CONNACK.
     let returns = async {
         for _ in 0..20 {
             login.connect(broker.address()?).await?;

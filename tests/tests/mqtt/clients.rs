@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::{Client, check_mqtt, mosquitto};
 use mainstem_tests::mqtt::{Broker, Version};
 
-/// Every check passes, over TCP and over WebSocket. Each time the broker knows nothing yet.
+/// Runs the client's checks over TCP and over WebSocket, each against a fresh broker.
 fn check(client: Client, version: Version) -> Result<()> {
     for is_websocket in [false, true] {
         let broker = Broker::start()?;
@@ -55,7 +55,7 @@ fn mosquitto_sub_gets_what_mosquitto_pub_sends() -> Result<()> {
             let mut command = mosquitto(program, broker.address()?)?;
             run(command.args(["-V", version, "-q", "1"]).args(arguments))
         };
-        // A session is there before anything is sent, and gets all of it when it is back.
+        // Create a persistent session before publishing. It receives all messages when it reconnects.
         let session = ["-i", version, "-c", "-t", "a/+"];
         command("mosquitto_sub", &[&session[..], &["-E"]].concat())?;
         for payload in ["1", "2"] {

@@ -1,4 +1,4 @@
-//! Three nodes are one broker.
+//! MQTT sessions and retained messages across the nodes of a cluster.
 
 use std::net::SocketAddr;
 
@@ -26,7 +26,7 @@ async fn a_session_is_at_every_node() -> Result<()> {
         publisher.publish(&Publish::new("a", payload).qos(1)).await?;
     }
     let open = session.message().await?;
-    // The same id takes it over, wherever it was.
+    // Connecting with the same client ID takes over the session from another node.
     let mut moved = login.connect(nodes[2]).await?;
     assert_eq!(session.end().await?, Some(0x8E));
     ensure!(moved.session_present, "no session");
@@ -39,7 +39,7 @@ async fn a_session_is_at_every_node() -> Result<()> {
     Ok(())
 }
 
-/// Each stream comes to a replica by itself: a session's record may be there before the messages that it names.
+/// Streams replicate independently, so a node can have a session's record before it has the messages that the record refers to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_session_has_not_acknowledged_comes_again_at_a_node_that_is_behind() -> Result<()> {
     const ROUNDS: usize = 100;
@@ -65,7 +65,7 @@ async fn what_a_session_has_not_acknowledged_comes_again_at_a_node_that_is_behin
             let mut session = login.connect(nodes[round % 3]).await?;
             publisher.publish(&Publish::new("a", &payload).qos(1)).await?;
             assert_eq!(session.message().await?.said(), payload);
-            // Now its record says that it has the message.
+            // After the disconnect, the session record lists the message as in flight.
             session.disconnect().await?;
             let mut moved = login.connect(nodes[(round + 1) % 3]).await?;
             assert_eq!(moved.take().await?.said(), payload);
@@ -148,7 +148,8 @@ async fn a_node_dies_and_its_clients_go_on_at_another() -> Result<()> {
     Ok(())
 }
 
-/// Sessions and messages have three replicas: the fourth node has none of some, and serves its clients all the same.
+/// The session and message streams have three replicas, so one of four nodes lacks a replica of each. It must still serve its
+/// clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_replica_is_as_good() -> Result<()> {
     let cluster = Cluster::start_with(4, LISTEN).await?;

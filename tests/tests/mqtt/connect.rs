@@ -1,4 +1,4 @@
-//! Who gets in, and how long a connection lasts.
+//! CONNECT handling, session takeover and keep-alive.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, frame, id, text};
@@ -25,7 +25,7 @@ async fn a_version_that_does_not_exist_is_refused() -> Result<()> {
     stream.write_all(&frame(0x10, &body)).await?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await?;
-    // The first is what 3.1.1 says, the second what 5.0 says.
+    // Unsupported protocol version: code 1 in MQTT 3.1.1, or 0x84 in 5.0.
     ensure!(matches!(answer[..], [0x20, _, 0, 1 | 0x84, ..]), "{answer:?}");
     Ok(())
 }

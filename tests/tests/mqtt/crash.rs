@@ -1,4 +1,4 @@
-//! What the broker has answered for outlives its own end.
+//! Acknowledged MQTT state survives a broker crash.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version};
@@ -87,7 +87,7 @@ async fn qos_2_stays_exactly_once() -> Result<()> {
     Ok(())
 }
 
-/// Both were connected when the broker died. One comes back.
+/// Two clients with wills are connected when the broker crashes, and only one reconnects.
 #[tokio::test]
 async fn who_does_not_return_has_a_will() -> Result<()> {
     let mut broker = Broker::start()?;
@@ -100,7 +100,7 @@ async fn who_does_not_return_has_a_will() -> Result<()> {
     broker.crash()?;
     let mut sees = watcher.connect(broker.address()?).await?;
     let returned = with_will("returns").connect(broker.address()?).await?;
-    // Clients have half a minute to come back, and a message is waited for as long.
+    // Clients have 30 s to reconnect, which equals the timeout of `take`, so allow a second attempt.
     let will = match sees.take().await {
         Ok(will) => will,
         Err(_) => sees.take().await?,

@@ -1,4 +1,4 @@
-//! Order, fencing and shared subscriptions while nodes pause.
+//! Message ordering, session fencing and shared subscriptions while nodes are paused.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::bursts::burst;
 use crate::cluster::{LISTEN, addresses};
 
-/// Three nodes, and their numbers with the leader of the message stream first.
+/// Starts three nodes. Returns the cluster and its node indexes, with the leader of `$MQTT_msgs` first.
 async fn start() -> Result<(Cluster, [usize; 3])> {
     start_with(LISTEN).await
 }
@@ -88,7 +88,7 @@ async fn a_paused_node_is_fenced_and_its_shared_members_recover() -> Result<()> 
 
     panel.publish(&Publish::new("jobs", "after").qos(1)).await?;
     member.take_until("after").await?;
-    // It follows whatever the node has written for the old connections.
+    // Barrier: this publish is ordered after anything that the resumed node wrote for the old connections.
     member
         .publish(&Publish::new("barrier", "x").qos(1).retained())
         .await?;
@@ -107,7 +107,8 @@ async fn a_clean_session_is_taken_over_and_fenced_from_another_node() -> Result<
     let nodes = addresses(&cluster)?;
     let login = Login::v5("d").keep_alive(0);
     let mut first = login.connect(nodes[leader]).await?;
-    // Once the other node's interest has arrived, so has that in takeover notices.
+    // Interest propagates in order, so once a probe arrives, the other node also knows of this node's subscription to takeover
+    // notices.
     first.subscribe("probe", 0).await?;
     let mut prober = Login::v5("").connect(nodes[paused]).await?;
     while first.round_trip().await?.is_empty() {
@@ -129,7 +130,7 @@ async fn a_clean_session_is_taken_over_and_fenced_from_another_node() -> Result<
     cluster.resume(paused)?;
     cluster.await_node(paused).await?;
 
-    // It follows whatever the node has written for the old connection.
+    // Barrier: this publish is ordered after anything that the resumed node wrote for the old connection.
     let mut reader = Login::v5("").connect(nodes[paused]).await?;
     reader
         .publish(&Publish::new("barrier", "x").qos(1).retained())
@@ -148,7 +149,7 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
     reader.subscribe("a", 1).await?;
     let mut publisher = Login::v5("p").connect(node).await?;
     publisher.publish(&Publish::new("warm-up", "").qos(1)).await?;
-    // The first message is lost with the leader, while the others wait for its successor.
+    // The first message goes to the paused leader and is lost, while the others wait for the new leader.
     cluster.pause(leader)?;
     for id in 1..=COUNT {
         publisher.send(burst("a", 1, false, id..=id)).await?;
@@ -178,7 +179,7 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clean_session_is_taken_over_and_fenced_while_the_store_is_full() -> Result<()> {
-    // Heartbeats alone exceed this limit.
+    // The broker's own heartbeat records already exceed this storage limit.
     let account =
         "accounts { A { jetstream { max_file: 1 }, users: [{user: u, password: p}] } }\nno_auth_user: u";
     let (cluster, [leader, paused, _]) = start_with(&format!("{LISTEN}\n{account}")).await?;

@@ -1,4 +1,4 @@
-//! Limits that one side sets the other, and topic aliases.
+//! Receive Maximum, Maximum Packet Size and topic aliases, in both directions.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, frame, id};
@@ -10,7 +10,7 @@ async fn a_client_gets_no_more_at_once_than_it_wants() -> Result<()> {
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("a", 2).await?;
-    // Once live, once on return.
+    // Run once on the new session, and once on the resumed one.
     for _ in 0..2 {
         for number in 0..8_u8 {
             let message = Publish::new("a", number.to_string()).qos(1 + number % 2);
@@ -38,7 +38,7 @@ async fn who_sends_more_at_once_than_the_broker_wants_is_cut() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     let limit = client.granted.number(id::RECEIVE_MAXIMUM).unwrap_or(65_535);
-    // No client has more packet ids than that.
+    // A client cannot exceed this limit, because there are only 65,535 packet IDs.
     if limit == 65_535 {
         return Ok(());
     }
@@ -78,7 +78,7 @@ async fn no_packet_is_larger_than_the_client_wants() -> Result<()> {
     Ok(())
 }
 
-/// The payload on the topic `a` that makes 100 bytes.
+/// Returns the payload size that makes a PUBLISH on topic `a` exactly 100 bytes long.
 fn fitting(qos: u8) -> usize {
     100 - Publish::new("a", "").qos(qos).encode(Version::V5).len()
 }
@@ -90,7 +90,7 @@ async fn a_packet_that_is_too_large_for_the_broker_ends_the_connection() -> Resu
     let Some(limit) = client.granted.number(id::MAXIMUM_PACKET_SIZE) else {
         return Ok(());
     };
-    // Its length alone is enough.
+    // The length in the fixed header is enough for the broker to reject the packet.
     let too_large = frame(0x30, &vec![0; limit as usize]);
     client.send(&too_large[..5]).await?;
     assert_eq!(client.end().await?, Some(0x95));
@@ -119,7 +119,7 @@ async fn a_client_may_give_topics_numbers() -> Result<()> {
         assert_eq!(got.topic, wanted);
         ensure!(got.properties.number(id::TOPIC_ALIAS).is_none(), "nobody asked");
     }
-    // 0 is never a number, whatever the limit: the specification has three codes that fit.
+    // Alias 0 is always invalid, and the specification allows three reason codes for it.
     let wrong: [(&str, u32, &[u8]); 3] = [
         ("a", 0, &[0x81, 0x82, 0x94]),
         ("a", most + 1, &[0x94]),
@@ -138,7 +138,7 @@ async fn a_client_may_give_topics_numbers() -> Result<()> {
     Ok(())
 }
 
-/// Whether the broker uses them is its own affair; if it does, it must be right.
+/// The broker need not assign topic aliases, but any that it uses must be in range and resolve correctly.
 #[tokio::test]
 async fn aliases_of_the_broker_lead_to_the_right_topic() -> Result<()> {
     let broker = Broker::start()?;
@@ -156,7 +156,8 @@ async fn aliases_of_the_broker_lead_to_the_right_topic() -> Result<()> {
     Ok(())
 }
 
-/// More than the 4,096 that a connection waits for at once. Version 3.1.1 can't be told of a limit.
+/// The burst exceeds the 4,096 publishes that a connection can have in flight. MQTT 3.1.1 has no Receive Maximum to announce
+/// that limit.
 #[tokio::test]
 async fn the_end_of_a_burst_is_acknowledged_although_nothing_follows() -> Result<()> {
     const BURST: u16 = 4_200;

@@ -16,12 +16,12 @@ fn topic(number: usize) -> String {
     format!("{}/{number:0>200}", number / 20)
 }
 
-/// Leaves the odd topics subscribed.
+/// Subscribes to all topics and unsubscribes from the even ones, leaving the odd ones.
 async fn subscribe_to_odd(client: &mut Wire) -> Result<()> {
     for number in 0..COUNT {
         assert_eq!(client.subscribe(&topic(number), 1).await?, 1);
     }
-    // Enough to restart the journal.
+    // These changes are enough to make the broker start a new subscription journal.
     for number in (0..COUNT).step_by(2) {
         client.unsubscribe(&topic(number)).await?;
     }

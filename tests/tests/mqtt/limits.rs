@@ -1,4 +1,4 @@
-//! Account limits, and the bounds on what one client can ask for.
+//! MQTT account limits and per-client limits.
 
 use anyhow::{Result, bail};
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, frame, id, text};
@@ -16,7 +16,7 @@ fn login(client_id: &str) -> Login {
     Login::v5(client_id).user("u", "p")
 }
 
-/// One SUBSCRIBE at QoS 0.
+/// Encodes one SUBSCRIBE packet for all `filters`, at QoS 0.
 fn subscribe(filters: impl Iterator<Item = String>) -> Vec<u8> {
     let mut body = vec![0, 1, 0];
     body.extend(filters.flat_map(|filter| text(filter).into_iter().chain([0])));

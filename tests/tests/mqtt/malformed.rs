@@ -1,4 +1,4 @@
-//! Packets that no client should send: each ends its connection, with the reason that the specification has for it.
+//! Invalid packets: each closes its connection with the reason code that the specification requires.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, Wire, frame, text};
@@ -7,10 +7,10 @@ const MALFORMED: u8 = 0x81;
 const PROTOCOL_ERROR: u8 = 0x82;
 const INVALID_FILTER: u8 = 0x8F;
 const INVALID_TOPIC: u8 = 0x90;
-/// Where the specification says that it is wrong, and not how; or where brokers agree on the other reason.
+/// Accepted reason codes for cases where the specification names none, or where other brokers consistently use the other one.
 const EITHER: &[u8] = &[MALFORMED, PROTOCOL_ERROR];
 
-/// SUBSCRIBE (8) or UNSUBSCRIBE (10) of MQTT 5 with packet id 1 and no properties.
+/// Encodes an MQTT 5 SUBSCRIBE (`kind` 8) or UNSUBSCRIBE (10) with packet ID 1 and no properties.
 fn ask(kind: u8, rest: &[u8]) -> Vec<u8> {
     frame(kind << 4 | 2, &[&[0, 1, 0], rest].concat())
 }
@@ -19,7 +19,7 @@ fn subscribe(filter: impl AsRef<[u8]>, options: u8) -> Vec<u8> {
     ask(8, &[text(filter), vec![options]].concat())
 }
 
-/// PUBLISH of MQTT 5 with these flags, and this behind its topic.
+/// Encodes an MQTT 5 PUBLISH with `flags`, and the raw bytes `rest` after the topic.
 fn publish(flags: u8, topic: impl AsRef<[u8]>, rest: &[u8]) -> Vec<u8> {
     frame(0x30 | flags, &[&text(topic), rest].concat())
 }
@@ -123,7 +123,7 @@ fn packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
             publish(0, "a", &[4, 8, 0, 1, b'+']),
             &[MALFORMED, PROTOCOL_ERROR, INVALID_TOPIC],
         ),
-        // Without an expiry in CONNECT, DISCONNECT may have none.
+        // DISCONNECT must not set a session expiry if CONNECT had none.
         (
             "a late session expiry",
             frame(0xE0, &[0, 5, 0x11, 0, 0, 0, 9]),
@@ -149,7 +149,7 @@ async fn each_ends_its_connection_with_its_reason() -> Result<()> {
     Ok(())
 }
 
-/// The filter may be refused alone, or end the connection.
+/// The broker may either refuse the filter in the SUBACK or disconnect.
 #[tokio::test]
 async fn filters_that_are_none_are_refused() -> Result<()> {
     let broker = Broker::start()?;
@@ -178,7 +178,7 @@ async fn filters_that_are_none_are_refused() -> Result<()> {
     Ok(())
 }
 
-/// Before MQTT 5 there is no reason to give.
+/// Versions before MQTT 5 have no DISCONNECT from the server, and so no reason code.
 #[tokio::test]
 async fn older_versions_are_closed_without_a_word() -> Result<()> {
     let broker = Broker::start()?;
@@ -213,7 +213,7 @@ async fn what_does_not_begin_with_connect_is_closed() -> Result<()> {
     for bytes in [vec![0xC0, 0], http, reserved_flag, cut] {
         let mut wire = Wire::open(broker.address()?, Version::V5).await?;
         wire.send(&bytes).await?;
-        // A refusal may come first.
+        // The broker may send a failing CONNACK or a DISCONNECT before it closes.
         while let Some(packet) = wire.next().await? {
             let is_refusal = matches!(
                 packet,

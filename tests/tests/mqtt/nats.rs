@@ -73,7 +73,7 @@ async fn a_line_end_in_a_property_forges_no_header() -> Result<()> {
     Ok(())
 }
 
-/// The next message of a client: below `$` the broker says what it does itself.
+/// Returns the next message published by a client, skipping the broker's own `$` subjects.
 async fn said(nats: &mut Wire<TcpStream>) -> Result<Message> {
     loop {
         let message = nats.message().await?;
@@ -83,7 +83,7 @@ async fn said(nats: &mut Wire<TcpStream>) -> Result<Message> {
     }
 }
 
-/// Whatever subject a topic has, NATS clients can take it and answer there.
+/// Every topic maps to a subject that NATS clients can receive, and publishing to that subject maps back to the same topic.
 #[tokio::test]
 async fn odd_topics_go_to_nats_and_back() -> Result<()> {
     let broker = Broker::start()?;
@@ -149,7 +149,7 @@ async fn an_mqtt_service_answers_a_nats_client() -> Result<()> {
     Ok(())
 }
 
-/// Some clients of NATS cut their connection at a line above `max_control_line`.
+/// Some NATS clients disconnect on a line longer than `max_control_line`.
 #[tokio::test]
 async fn a_nats_client_gets_no_subject_that_is_too_long_for_it() -> Result<()> {
     let broker = Broker::start()?;

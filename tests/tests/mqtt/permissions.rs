@@ -1,4 +1,4 @@
-//! Permissions on the paths that only MQTT has: sessions, shares, wills and operator requests.
+//! Permissions on MQTT-specific paths: sessions, shared subscriptions, wills and operator requests.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire, id};
@@ -7,7 +7,7 @@ use mainstem_tests::wire;
 
 const DENY_SECRET: &str = "subscribe: {deny: [a.secret]}";
 
-/// The unrestricted `admin`, and `guest` with these permissions.
+/// Returns a configuration with an unrestricted user `admin` and a user `guest` with `permissions`.
 fn config(permissions: &str) -> String {
     format!(
         "auth:\n  users:\n    - {{name: admin, password: p}}\n    - {{name: guest, password: p, permissions: {{{permissions}}}}}\n"
@@ -21,7 +21,7 @@ fn write_config(broker: &Broker, yaml: &str) -> Result<()> {
     )?)
 }
 
-/// Works once per broker process.
+/// Reloads the configuration. Works only once per broker process, because a second call would match the first one's log line.
 pub(crate) fn reload(broker: &Broker, yaml: &str) -> Result<()> {
     write_config(broker, yaml)?;
     broker.server.signal(Signal::HUP)?;

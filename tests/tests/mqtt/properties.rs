@@ -1,4 +1,4 @@
-//! Properties of messages.
+//! MQTT 5 message properties.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
@@ -34,7 +34,7 @@ async fn all_that_a_message_says_of_itself_arrives() -> Result<()> {
         ("retained", &mut late),
     ] {
         let mut got = client.take().await?;
-        // Their order counts among equal ones only.
+        // Order matters only among properties with the same ID.
         let mut wanted = message.properties.0.clone();
         for properties in [&mut got.properties.0, &mut wanted] {
             properties.sort_by_key(|(id, _)| *id);
@@ -44,7 +44,7 @@ async fn all_that_a_message_says_of_itself_arrives() -> Result<()> {
     Ok(())
 }
 
-/// The retained one, which expires later, is looked for until it is gone.
+/// The retained message on `clock` serves as a timer: it expires after `short`, and the test polls until it is gone.
 #[tokio::test]
 async fn a_message_that_expired_does_not_reach_who_returns() -> Result<()> {
     let broker = Broker::start()?;

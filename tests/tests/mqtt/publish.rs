@@ -1,4 +1,4 @@
-//! Messages at each QoS.
+//! Publishing at each QoS.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version};

@@ -1,4 +1,4 @@
-//! What a session is sent again, and what it is not.
+//! Redelivery of messages to resumed sessions.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
@@ -98,7 +98,7 @@ async fn a_share_delivers_qos_2_once_when_its_consumer_repeats_it() -> Result<()
     member.publish(&Publish::new("a", "once").qos(2)).await?;
     assert_eq!(member.take().await?.said(), "once");
     member.disconnect().await?;
-    // Rewinding the consumer has the effect of a lost acknowledgement.
+    // Rewinding the consumer simulates a lost acknowledgement.
     let mut api = Api::open(&broker.server).await?;
     let mut config = api.done("CONSUMER.LIST.$MQTT_msgs", &json!({})).await?["consumers"][0]["config"].take();
     let name = config["name"].as_str().unwrap_or_default().to_owned();

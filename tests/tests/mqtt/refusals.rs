@@ -1,4 +1,4 @@
-//! Destinations that refuse a message whose publisher cannot be told.
+//! Messages that a destination refuses when the publisher cannot be notified: MQTT 3 publishes and wills.
 
 use anyhow::Result;
 use mainstem_tests::jetstream::Api;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 const UNDELIVERABLE: &str = "$MAINSTEM_undeliverable";
 
-/// A broker with the stream `S` on the topic `S/a`, and a persistent subscriber.
+/// Starts a broker with the stream `S` on the topic `S/a`, and a persistent subscriber.
 async fn start(mut config: Value) -> Result<(Broker, Api, Wire)> {
     let broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
     let mut api = Api::open(&broker.server).await?;

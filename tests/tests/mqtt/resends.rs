@@ -29,7 +29,7 @@ async fn make_room(api: &mut Api) -> Result<()> {
     api.done("STREAM.PURGE.S", &json!({})).await.map(drop)
 }
 
-/// Sends a message for the full stream with packet ID 1, and behind it one that nothing refuses.
+/// Publishes to the full stream with packet ID 1, followed by a message that no destination refuses.
 async fn send(login: &Login, address: SocketAddr, payload: &str, dup: bool) -> Result<Wire> {
     let mut wire = login.connect(address).await?;
     let packets = [(1, "S/full", payload), (2, "S/other", "behind")].map(|(packet_id, topic, payload)| {

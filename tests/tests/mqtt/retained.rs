@@ -9,7 +9,7 @@ const AS_PUBLISHED: u8 = 1 << 3;
 const ONLY_IF_NEW: u8 = 1 << 4;
 const NONE: u8 = 2 << 4;
 
-/// Subscribes, publishes to the same topic, and returns what came before that.
+/// Subscribes to `topic`, publishes a live marker to it, and returns the payloads received before the marker.
 async fn retained(client: &mut Wire, topic: &str, options: u8) -> Result<Vec<String>> {
     client.subscribe(topic, options).await?;
     client.publish(&Publish::new(topic, "live").qos(1)).await?;
@@ -140,7 +140,7 @@ async fn one_that_expired_is_gone() -> Result<()> {
         let message = Publish::new(topic, "kept").qos(1).retained();
         client.publish(&message.with(id::MESSAGE_EXPIRY, seconds)).await?;
     }
-    // Nothing announces it.
+    // Expiry produces no event, so poll for it.
     while !retained(&mut client, "short", 1).await?.is_empty() {}
     client.subscribe("long", 1).await?;
     let left = client.take().await?.properties.number(id::MESSAGE_EXPIRY);

@@ -1,4 +1,4 @@
-//! Which messages offline sessions keep stored.
+//! Retention of stored messages for offline sessions.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;

@@ -1,4 +1,4 @@
-//! rumqttc speaks MQTT 5 with the broker.
+//! Interoperability with rumqttc over MQTT 5.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn client(broker: &Broker, id: &str) -> Result<(AsyncClient, EventLoop)> {
     Ok(AsyncClient::new(options, 200))
 }
 
-/// Works until `pick` finds what it wants in a packet of the broker.
+/// Polls the event loop until `pick` returns `Some` for an incoming packet.
 async fn until<T>(connection: &mut EventLoop, pick: impl Fn(Packet) -> Option<T>) -> Result<T> {
     loop {
         if let Event::Incoming(packet) = timeout(PATIENCE, connection.poll()).await??

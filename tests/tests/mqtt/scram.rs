@@ -1,4 +1,4 @@
-//! Logins by SCRAM-SHA-256, MQTT 5's enhanced authentication.
+//! MQTT 5 enhanced authentication with SCRAM-SHA-256.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use mainstem_tests::clients::scram_js;
 use mainstem_tests::mqtt::scram::{AGAIN, CONTINUE, METHOD, Scram, auth, challenge};
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, Wire, frame, id};
 
-/// `stored` has the password `secret` too.
+/// Both users have the password `secret`; `stored` has it as a SCRAM hash.
 const USERS: &str = "
 auth:
   users:
@@ -26,7 +26,7 @@ async fn open(address: SocketAddr, login: &Login) -> Result<Wire> {
     Ok(wire)
 }
 
-/// Logs in, and wants the server to prove itself.
+/// Logs in and verifies the server's signature.
 async fn connected(address: SocketAddr, user: &Scram) -> Result<Wire> {
     let mut wire = open(address, &user.login("c")).await?;
     let wanted = user.answer(&mut wire).await?;
@@ -66,14 +66,14 @@ async fn refused(mut wire: Wire) -> Result<u8> {
 #[tokio::test]
 async fn both_sides_prove_that_they_know_the_password() -> Result<()> {
     for name in ["plain", "stored"] {
-        // A broker each: a client ID stays with its user until the broker has seen the disconnect.
+        // One broker per user: a client ID belongs to its user until the broker has seen the disconnect.
         let broker = Broker::start_with(USERS)?;
         let address = broker.address()?;
         let mut wire = connected(address, &Scram::new(name, "secret")).await?;
         wire.subscribe("a", 1).await?;
         wire.publish(&Publish::new("a", name).qos(1)).await?;
         assert_eq!(wire.take().await?.said(), name);
-        // The password itself is as good.
+        // Plain password authentication works too.
         let login = Login::v5("d");
         login.clone().user(name, "secret").connect(address).await?;
         assert_eq!(login.user(name, "wrong").refused(address).await?, BAD_USER);
@@ -113,7 +113,7 @@ async fn who_is_not_there_looks_like_who_is() -> Result<()> {
             bail!("{asked:?}")
         };
         ensure!(nonce != other_nonce && salt == same_salt, "{asked:?}");
-        // Sixteen bytes, and as many rounds as one of those who are there.
+        // Unknown users also get a 16-byte salt, and the iteration count of an existing user.
         ensure!(salt.len() == "s=MDEyMzQ1Njc4OWFiY2RlZg==,i=4096".len(), "{salt}");
         ensure!(salt.ends_with("i=4096") || salt.ends_with("i=5000"), "{salt}");
         ensure!(!salts.contains(salt), "{name} has another one's salt");
@@ -149,7 +149,7 @@ async fn what_is_no_login_is_refused() -> Result<()> {
         wire.send(wrong(&proof)).await?;
         assert_eq!(refused(wire).await?, PROTOCOL_ERROR, "{:?}", wrong(&proof));
     }
-    // Nobody there has a password.
+    // A broker without password users does not support SCRAM.
     let open_broker = Broker::start()?;
     assert_eq!(user.login("c").refused(open_broker.address()?).await?, BAD_METHOD);
     Ok(())
@@ -173,7 +173,7 @@ async fn a_client_proves_itself_again() -> Result<()> {
         other.answer(&mut wire).await?;
         assert_eq!(refused(wire).await?, NOT_AUTHORIZED, "{other:?}");
     }
-    // Who came with a password has no method to go on with.
+    // A client that logged in with a plain password cannot re-authenticate with SCRAM.
     let mut wire = Login::v5("d").user("plain", "secret").connect(address).await?;
     wire.send(auth(AGAIN, METHOD, &user.first())).await?;
     assert_eq!(refused(wire).await?, PROTOCOL_ERROR);

@@ -33,7 +33,7 @@ async fn what_came_meanwhile_is_there_on_return_and_in_order() -> Result<()> {
             publisher.publish(&message.qos(1 + number % 2)).await?;
         }
         let mut session = login.connect(broker.address()?).await?;
-        // 3.1 does not say it.
+        // MQTT 3.1 has no Session Present flag.
         ensure!(session.session_present || version == Version::V3_1, "{version:?}");
         for number in 0..100_u8 {
             let got = session.take().await?;
@@ -49,8 +49,8 @@ async fn what_came_meanwhile_is_there_on_return_and_in_order() -> Result<()> {
     Ok(())
 }
 
-/// More than is read from the log at once, for a client that comes back to another thread of the broker: each takes the next client
-/// that has the fewest.
+/// The backlog exceeds one log read, and the client reconnects to a different worker, because each new connection goes to the
+/// worker with the fewest.
 #[tokio::test]
 async fn of_what_came_meanwhile_nothing_is_left_out() -> Result<()> {
     let broker = Broker::start()?;
@@ -108,7 +108,7 @@ async fn what_was_not_acknowledged_comes_again_first() -> Result<()> {
     Ok(())
 }
 
-/// A client got a QoS 2 message and said so, but not whether it heard that the broker knows.
+/// The client sent PUBREC but disconnected before PUBCOMP, so the broker resends PUBREL.
 #[tokio::test]
 async fn a_received_qos_2_message_is_released_on_return() -> Result<()> {
     let broker = Broker::start()?;
@@ -129,7 +129,7 @@ async fn a_received_qos_2_message_is_released_on_return() -> Result<()> {
     Ok(())
 }
 
-/// The other way: the broker knows which packet ids of QoS 2 a client has not released.
+/// Inbound QoS 2: the session remembers the packet IDs that the client has not released.
 #[tokio::test]
 async fn a_qos_2_message_that_is_sent_again_on_return_counts_once() -> Result<()> {
     let broker = Broker::start()?;
@@ -154,7 +154,7 @@ async fn a_qos_2_message_that_is_sent_again_on_return_counts_once() -> Result<()
     Ok(())
 }
 
-/// The session has noted the packet id, and then the message could not be stored.
+/// The session records the packet ID, but storing the message then fails.
 #[tokio::test]
 async fn a_qos_2_message_that_was_not_stored_is_stored_when_it_comes_again() -> Result<()> {
     let broker = Broker::start()?;
@@ -204,7 +204,7 @@ async fn a_clean_start_forgets() -> Result<()> {
         ensure!(!clean.session_present, "{version:?}");
         clean.disconnect().await?;
         let mut session = login.connect(broker.address()?).await?;
-        // Before MQTT 5 a clean session also ends with its connection.
+        // Before MQTT 5, a clean session also ends with its connection.
         ensure!(session.session_present == (version == Version::V5), "{version:?}");
         session.subscribe("b", 1).await?;
         publish(&mut publisher, "a", &["not subscribed"], 1).await?;
@@ -234,7 +234,8 @@ async fn a_goodbye_may_change_how_long_a_session_stays() -> Result<()> {
     Ok(())
 }
 
-/// The connection before it removes or writes its record meanwhile. With a will, a session that ends with its connection has one too.
+/// The reconnect races with the previous connection's write or deletion of the session record. A clean session also has a record
+/// if it has a will.
 #[tokio::test]
 async fn who_comes_back_at_once_is_let_in() -> Result<()> {
     let broker = Broker::start()?;
@@ -261,7 +262,7 @@ async fn who_comes_back_at_once_is_let_in() -> Result<()> {
     Ok(())
 }
 
-/// Each takes the session from the one before, also from those that are not in yet.
+/// Each CONNECT takes over the session from the previous one, even if that one has not received its CONNACK yet.
 #[tokio::test]
 async fn who_loses_a_race_for_a_session_is_told_a_code_of_connack() -> Result<()> {
     let broker = Broker::start()?;
@@ -281,7 +282,7 @@ async fn who_loses_a_race_for_a_session_is_told_a_code_of_connack() -> Result<()
     Ok(())
 }
 
-/// The end of a session is seen by its will, which is due then.
+/// The test observes the expiry through the delayed will, which is published when the session ends.
 #[tokio::test]
 async fn a_session_ends_when_its_time_is_up() -> Result<()> {
     let broker = Broker::start()?;
@@ -325,7 +326,7 @@ async fn the_last_three_stay(config: &str) -> Result<()> {
         let topic = format!("a/{:01000}", number % 3);
         publish(&mut publisher, &topic, &[&number.to_string()], 1).await?;
     }
-    // Another session's messages are not touched.
+    // The other session's messages are unaffected.
     for (login, wanted) in [(full, vec!["17", "18", "19"]), (other, vec!["0"])] {
         let mut session = login.connect(broker.address()?).await?;
         for payload in wanted {
@@ -336,11 +337,11 @@ async fn the_last_three_stay(config: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whoever removes old messages goes through all sessions, of which one is replaced all the time.
+/// Message cleanup scans all session records while one of them is constantly being rewritten.
 #[tokio::test]
 async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
     const NO_RETAINED: u8 = 0x20;
-    // Messages stay for four times as long.
+    // Messages are kept for four times the grace period.
     let broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
     let login = Login::v5("busy").keeping();
     let mut busy = login.connect(broker.address()?).await?;
@@ -351,7 +352,7 @@ async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
     publish(&mut other, "b", &["not needed"], 1).await?;
     busy.message().await?;
     other.take().await?;
-    // So many that going through them takes longer than an fsync.
+    // Create enough sessions that scanning them takes longer than an fsync.
     let (address, mut others) = (broker.address()?, JoinSet::new());
     for first in 0..100 {
         others.spawn(async move {
@@ -367,7 +368,7 @@ async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
     let patience = Instant::now() + PATIENCE;
     while api.state("$MQTT_msgs").await?["messages"] == 2 {
         ensure!(Instant::now() < patience, "nothing is removed");
-        // Each has the record written, and waits for nothing else.
+        // Each call rewrites the session record and waits only for that write.
         for _ in 0..100 {
             busy.subscribe("c", 1 | NO_RETAINED).await?;
             busy.unsubscribe("c").await?;

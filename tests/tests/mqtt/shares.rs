@@ -1,4 +1,4 @@
-//! Shared subscriptions with QoS 1 and 2: no member loses the group a message.
+//! Shared subscriptions at QoS 1 and 2: the group loses no messages when a member leaves.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
@@ -57,7 +57,7 @@ async fn a_group_whose_members_are_all_away_misses_nothing() -> Result<()> {
     Ok(())
 }
 
-/// With QoS 2 a message belongs to the session that has begun to take it, also while its client is away.
+/// Once a QoS 2 delivery has started, the message belongs to that session, even while its client is offline.
 #[tokio::test]
 async fn a_begun_qos_2_delivery_stays_with_its_session() -> Result<()> {
     let broker = Broker::start()?;

@@ -1,4 +1,4 @@
-//! What MQTT 5 lets a subscription say.
+//! MQTT 5 subscription options, identifiers and shared subscriptions.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Properties, Publish, Value, Version, id};
@@ -31,7 +31,7 @@ async fn a_message_names_the_subscriptions_that_it_comes_for() -> Result<()> {
         numbers.sort_unstable();
         anyhow::Ok(numbers)
     };
-    // One message with both, or one for each.
+    // The broker may send one message with both identifiers, or one message for each.
     assert_eq!(numbers("a/x", 2).await?, [1, 268_435_455]);
     assert_eq!(numbers("b", 1).await?, [200]);
     assert_eq!(numbers("c", 0).await?, [0; 0]);

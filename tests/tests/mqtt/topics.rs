@@ -1,10 +1,10 @@
-//! Topic names, and what filters match. What begins with `$` is matched by no wildcard at its beginning, so `$end` marks the end
-//! of what a subscriber gets.
+//! Topic names and filter matching. A leading wildcard does not match topics that start with `$`, so the tests use `$end` as an
+//! end marker.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
 
-/// Names that other protocols give a meaning to, or that brokers are known to lose.
+/// Topic names that have a special meaning in other protocols, or that brokers are known to mishandle.
 const ODD: [&str; 19] = [
     " ",
     "a b",
@@ -34,7 +34,7 @@ async fn publish_all(publisher: &mut Wire, topics: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Each filter gets those topics that are listed with it.
+/// Publishes to `topics`, and checks that each filter receives exactly the topics listed with it.
 async fn matches(topics: &[&str], filters: &[(&str, &[&str])]) -> Result<()> {
     let broker = Broker::start()?;
     let mut subscribers = Vec::new();

@@ -1,4 +1,4 @@
-//! Users, passwords and permissions, which are those of the other protocols.
+//! Users, passwords and permissions, which MQTT shares with the other protocols.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire};
@@ -29,7 +29,7 @@ async fn a_password_is_needed() -> Result<()> {
             let wanted = if version == Version::V5 { 0x86 } else { 4 };
             assert_eq!(code, wanted, "{version:?} {name} {password}");
         }
-        // Nobody said who it is: a bad name, or not authorized.
+        // Without credentials, the code is either "bad user name or password" or "not authorized".
         let code = login.refused(address).await?;
         let wanted = if version == Version::V5 {
             [0x86, 0x87]
@@ -53,7 +53,7 @@ async fn permissions_hold() -> Result<()> {
     for (topic, code) in [("heat/1", 0), ("heat/secret", 0x87), ("cold", 0x87)] {
         for qos in 1..3 {
             let answer = sensor.publish(&Publish::new(topic, topic).qos(qos)).await?;
-            // 0x10: nobody is interested.
+            // Ignore 0x10, "no matching subscribers".
             ensure!(answer & !0x10 == code, "{topic} at QoS {qos}: {answer:#x}");
         }
     }
@@ -63,7 +63,7 @@ async fn permissions_hold() -> Result<()> {
     assert_eq!(sensor.subscribe("orders/s1/#", 1).await?, 1);
     for filter in ["orders/s2/x", "orders/#", "#", "heat/1"] {
         let code = sensor.subscribe(filter, 1).await?;
-        // Not authorized, or refused without a reason.
+        // "Not authorized" or "unspecified error".
         ensure!([0x87, 0x80].contains(&code), "{filter}: {code:#x}");
     }
     let old = Login::new(Version::V3_1_1, "s3").user("sensor", "secret");
@@ -81,7 +81,7 @@ async fn a_will_needs_permission() -> Result<()> {
     for (topic, is_allowed) in [("cold", false), ("heat/1", true)] {
         let login = Login::v5("s1").user("sensor", "secret");
         let login = login.will(Publish::new(topic, topic).qos(1));
-        // It may be refused at once, or when it is due.
+        // A denied will may be refused at CONNECT or when it is due.
         let connected = login.connect(address).await;
         ensure!(connected.is_ok() || !is_allowed, "{topic}: {connected:?}");
     }
@@ -101,7 +101,7 @@ async fn a_session_belongs_to_its_user() -> Result<()> {
     ensure!(connected.session_present, "it is gone");
     assert_eq!(thief.refused(address).await?, 0x87);
     connected.round_trip().await?;
-    // Also where nothing is kept.
+    // The client ID of a connected clean session is protected too.
     let mut live = Login::v5("live").user("boss", "secret").connect(address).await?;
     let thief = Login::v5("live").user("sensor", "secret");
     assert_eq!(thief.refused(address).await?, 0x87);
@@ -123,7 +123,7 @@ auth:
         let mut client = Wire::open(address, Version::V5).await?;
         client.send(login.encode()).await?;
     }
-    // Some of them may be looked at later than those that come now.
+    // The broker may process some of the abandoned connections after the following ones, so retry.
     let other = Login::v5("other").user("a", "a");
     let mut clients = Vec::new();
     for login in [login, other] {

@@ -1,4 +1,4 @@
-//! Users in a file of their own: `mainstem user` writes it, and SIGHUP has it read again.
+//! The users file: `mainstem user` edits it, and SIGHUP reloads it.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -21,7 +21,7 @@ auth:
         subscribe: { allow: ["orders.%c"] }
 "#;
 
-/// `mainstem user` in this folder, with this on its standard input.
+/// Runs `mainstem user` in `dir`, with `password` on standard input.
 fn user(folder: &Path, arguments: &[&str], password: &str) -> Result<()> {
     let mut child = Command::new(std::fs::canonicalize(binaries::broker()?)?)
         .args(["user", "--file", "users.txt"])
@@ -55,7 +55,7 @@ async fn users_come_change_and_go() -> Result<()> {
     let mut leaving = Login::v5("c2").user("gone", "secret").connect(mqtt).await?;
     wire::Wire::login(server.nats_address()?, r#""user":"gone","pass":"secret""#).await?;
 
-    // A bad line changes nothing, and is named.
+    // An invalid line is logged with its position, and the reload has no effect.
     let file = folder.join("users.txt");
     let whole = std::fs::read_to_string(&file)?;
     std::fs::write(&file, format!("{whole}d2\n"))?;
@@ -74,7 +74,7 @@ async fn users_come_change_and_go() -> Result<()> {
     let mut wire = Wire::open(mqtt, Version::V5).await?;
     wire.send(d2.login("c2").encode()).await?;
     d2.answer(&mut wire).await?;
-    // Its role is as it was.
+    // Changing the password keeps the user's role.
     let mut first = Login::v5("c1").user("d1", "newer").connect(mqtt).await?;
     assert_eq!(
         first.publish(&Publish::new("devices/d2/a", "").qos(1)).await?,

@@ -1,10 +1,10 @@
-//! Wills.
+//! Will messages.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire, id};
 use mainstem_tests::server::Signal;
 
-/// A broker, and a client that sees all wills.
+/// Starts a broker and a client that is subscribed to all wills.
 async fn watched() -> Result<(Broker, Wire)> {
     let broker = Broker::start()?;
     let mut watcher = Login::v5("watcher").connect(broker.address()?).await?;
@@ -12,7 +12,7 @@ async fn watched() -> Result<(Broker, Wire)> {
     Ok((broker, watcher))
 }
 
-/// A client with this will, named after it.
+/// Returns a login that uses `name` as its client ID and in its will's topic and payload.
 fn with_will(version: Version, name: &str) -> Login {
     let will = Publish::new(&format!("will/{name}"), name).qos(1);
     Login::new(version, name).will(will)
@@ -35,7 +35,7 @@ async fn a_lost_connection_has_a_will_and_a_goodbye_has_none() -> Result<()> {
     Ok(())
 }
 
-/// The broker finds first that the client takes nothing any more.
+/// The broker's write to the client fails before it has read the client's DISCONNECT.
 #[tokio::test]
 async fn a_goodbye_counts_that_was_not_read_yet() -> Result<()> {
     let broker = Broker::start_with("limits: { workers: 1 }")?;
@@ -45,7 +45,7 @@ async fn a_goodbye_counts_that_was_not_read_yet() -> Result<()> {
         .connect(broker.address()?)
         .await?;
     leaves.subscribe("a", 0).await?;
-    // Who closes with something unread resets the connection.
+    // Closing a socket with unread data resets the connection.
     watcher.publish(&Publish::new("a", "unread")).await?;
     watcher.round_trip().await?;
     broker.server.pause()?;
@@ -75,7 +75,7 @@ async fn a_goodbye_may_ask_for_the_will() -> Result<()> {
 async fn a_client_that_breaks_the_rules_has_a_will() -> Result<()> {
     let (broker, mut watcher) = watched().await?;
     let mut client = with_will(Version::V5, "rude").connect(broker.address()?).await?;
-    // SUBSCRIBE without its flag, and without anything else.
+    // A malformed SUBSCRIBE: the reserved flag is unset and the body is empty.
     client.send([0x80, 0]).await?;
     client.end().await?;
     assert_eq!(watcher.take().await?.said(), "rude");
@@ -116,7 +116,7 @@ async fn a_will_is_a_message_like_any_other() -> Result<()> {
     Ok(())
 }
 
-/// Somebody else's will that is due later is the clock.
+/// Another client's will, with a longer delay, serves as the timer.
 #[tokio::test]
 async fn who_returns_in_time_takes_a_delayed_will_back() -> Result<()> {
     let (broker, mut watcher) = watched().await?;

@@ -1,4 +1,4 @@
-//! Packages, installed outside of the checkout: `make test-package`.
+//! Tests of the release packages, installed outside the checkout. Run with `make test-package`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use mainstem_tests::server::{Launch, Signal};
 use serde_json::json;
 use tempfile::TempDir;
 
-/// Names the folder that `make package` fills.
+/// Environment variable with the output directory of `make package`.
 const PACKAGES: &str = "MAINSTEM_PACKAGES";
 
 fn packages() -> Result<PathBuf> {
@@ -18,7 +18,7 @@ fn packages() -> Result<PathBuf> {
     Ok(folder.into())
 }
 
-/// The one package whose name begins and ends like this.
+/// Returns the only package whose file name has this prefix and suffix.
 fn package(begin: &str, end: &str) -> Result<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(packages()?)? {
@@ -32,7 +32,7 @@ fn package(begin: &str, end: &str) -> Result<PathBuf> {
     found.pop().context("there is one")
 }
 
-/// What a command prints. One that fails or complains fails the test.
+/// Runs `command` and returns its stdout. Fails if the command fails or writes to stderr.
 fn output(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("{command:?}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -44,7 +44,7 @@ fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The tarball, unpacked.
+/// Temporary directory with the extracted tarball.
 struct Unpacked(TempDir);
 
 impl Unpacked {
@@ -109,7 +109,7 @@ fn debug_information_is_beside_the_program() -> Result<()> {
     let sections = read("--section-headers", &program)?;
     ensure!(!sections.contains(".debug_info"), "{sections}");
     ensure!(read("--section-headers", &debug)?.contains(".debug_info"));
-    // By this debuggers find it.
+    // Debuggers find the debug file through this link.
     let link = output(
         Command::new("readelf")
             .arg("--string-dump=.gnu_debuglink")
@@ -128,7 +128,7 @@ fn rocksdb_has_the_processor_make_its_checksums() -> Result<()> {
             .args(["-c", "nm ./*.debug"])
             .current_dir(packages()?),
     )?;
-    // Nobody calls RocksDB's own any more, so the linker left it out.
+    // RocksDB's own CRC32C function has no callers, so the linker dropped it.
     ensure!(
         symbols.contains("__wrap__ZN7rocksdb6crc32c6ExtendEjPKcm"),
         "it is not there"
@@ -151,7 +151,7 @@ fn manual_pages_and_completions_can_be_read() -> Result<()> {
         "man5/mainstem.yaml.5",
     ] {
         let path = unpacked.path("share/man").join(page);
-        // Its warnings are complaints.
+        // Warnings go to stderr, which fails the test.
         let text = output(
             Command::new("man")
                 .args(["--warnings", "--local-file"])

@@ -1,4 +1,4 @@
-//! What queues are told: how long they and their messages may be, and where dead messages go.
+//! Queue arguments: length limits, TTLs, priorities and dead-lettering.
 
 use std::time::{Duration, Instant};
 
@@ -122,7 +122,7 @@ fn the_first_messages_make_room() -> Result<()> {
     client.subscribe("0", "/queue/q", "client", &[("prefetch-count", "3")])?;
     assert_eq!(client.bodies(2)?, ["8", "9"]);
     let last = client.message()?;
-    // What a client has takes no room.
+    // Unacknowledged deliveries do not count toward the length limit.
     fill(&mut client, "/queue/q", &[], 4)?;
     client.ask("ACK", &[("id", last.header("ack"))], "")?;
     assert_eq!(
@@ -138,7 +138,7 @@ fn a_full_queue_refuses_messages() -> Result<()> {
     let told = [("x-max-length", "2"), ("x-overflow", "reject-publish")];
     let mut client = connect(&server)?;
     fill(&mut client, "/queue/q", &told, 2)?;
-    // Who does not ask is not told.
+    // Without a `receipt` header, the message is dropped silently.
     client.send("SEND", &[("destination", "/queue/q")], "lost")?;
     client.put("/queue/other", "")?;
     client.send(
@@ -160,7 +160,7 @@ fn a_full_queue_refuses_messages() -> Result<()> {
     Ok(())
 }
 
-/// Messages wait in a queue that nobody reads, and go on when their time is over.
+/// Messages wait in a queue without consumers, and are dead-lettered to the work queue when they expire.
 #[test]
 fn a_queue_without_readers_is_a_delay() -> Result<()> {
     let mut server = start("")?;
@@ -195,7 +195,7 @@ fn a_queue_without_readers_is_a_delay() -> Result<()> {
 #[test]
 fn a_message_says_how_long_it_waits() -> Result<()> {
     let server = start("")?;
-    // Nobody keeps a letter for a queue that is not there yet.
+    // Declare the target first: dead letters for a queue that does not exist are dropped.
     let mut reader = connect(&server)?;
     reader.subscribe("0", "/queue/dead", "auto", &[])?;
     let told = [
@@ -218,7 +218,7 @@ fn a_message_says_how_long_it_waits() -> Result<()> {
     Ok(())
 }
 
-/// Rejected messages come again after a while, until the worker has counted enough rounds.
+/// Rejected messages return through a delay queue, and `x-death` counts the rounds.
 #[test]
 fn rounds_of_a_retry_loop_are_counted() -> Result<()> {
     let server = start("")?;
@@ -286,7 +286,7 @@ fn a_message_that_kills_its_clients_is_given_up() -> Result<()> {
     Ok(())
 }
 
-/// Dead letters wait in their queue for as long as the one that they go to is full.
+/// Dead letters stay in the source queue while the target queue is full.
 #[test]
 fn dead_letters_are_not_lost_on_their_way() -> Result<()> {
     let server = start("")?;
@@ -347,7 +347,7 @@ fn one_client_reads_at_a_time() -> Result<()> {
     Ok(())
 }
 
-/// What waits when nodes are killed comes when its time is over, and once.
+/// Messages that are in the delay queue when nodes are killed are delivered exactly once after they expire.
 #[test]
 fn a_delay_is_kept_when_nodes_die() -> Result<()> {
     let mut nodes = start_cluster()?;

@@ -1,4 +1,4 @@
-//! stomp.py: the checks of `tests/clients/README.md`.
+//! Runs the stomp.py and stompjs checks described in `tests/clients/README.md`.
 
 use anyhow::{Context, Result};
 use mainstem_tests::clients::{Client, check_stomp};

@@ -1,4 +1,4 @@
-//! Three nodes are one broker, also when one is killed.
+//! STOMP queues on a three-node cluster, including node failures.
 
 use std::collections::HashSet;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -32,10 +32,10 @@ fn a_queue_is_at_every_node() -> Result<()> {
     Ok(())
 }
 
-/// How long a client has messages before its node ends.
+/// Time for which a client holds unacknowledged messages before its node is killed.
 const HELD: Duration = Duration::from_millis(1500);
 
-/// Somebody who subscribes to everything by NATS, as people do to see what there is.
+/// Subscribes to `>` over NATS, as a user inspecting traffic would.
 fn watch_all(node: &Server) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(node.nats_address()?)?;
     stream.write_all(b"CONNECT {\"verbose\":true}\r\nSUB > 1\r\n")?;
@@ -47,7 +47,7 @@ fn watch_all(node: &Server) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Each node in turn, so that one of them leads the queue.
+/// Kills a different node in each round, so that one round kills the queue's leader.
 #[test]
 fn nothing_acknowledged_is_lost_with_a_node_and_nothing_waits_for_one_that_is_gone() -> Result<()> {
     for victim in 0..3 {
@@ -64,7 +64,7 @@ fn nothing_acknowledged_is_lost_with_a_node_and_nothing_waits_for_one_that_is_go
             on_victim.ask("ACK", &[("id", message.header("ack"))], "")?;
             done.insert(message.body);
         }
-        // It has as many as it takes, and the queue hears that they came.
+        // Fill the prefetch window, and wait until the queue has recorded the deliveries.
         on_victim.bodies(10)?;
         on_victim.stays_silent(HELD)?;
         drop(nodes.remove(victim));
@@ -83,17 +83,17 @@ fn nothing_acknowledged_is_lost_with_a_node_and_nothing_waits_for_one_that_is_go
     Ok(())
 }
 
-/// What clients know of their messages.
+/// Message bodies by state, as observed by the clients.
 #[derive(Default)]
 struct Ledger {
-    /// Their receipts came.
+    /// Messages whose SEND got a receipt.
     sent: HashSet<String>,
     got: HashSet<String>,
-    /// The receipts of their acknowledgements came.
+    /// Messages whose ACK got a receipt.
     done: HashSet<String>,
 }
 
-/// Clients of three nodes, and what they know.
+/// State shared by the producer and consumer threads of the three nodes.
 struct Load {
     addresses: Mutex<Vec<SocketAddr>>,
     ledger: Mutex<Ledger>,
@@ -139,7 +139,7 @@ impl Load {
 
     fn consume(&self, at: usize) {
         while !self.is_over.load(Ordering::Relaxed) {
-            // Its node may have been killed.
+            // Errors are expected, because the node may have been killed.
             let _ = self.consume_once(at);
         }
     }
@@ -163,7 +163,7 @@ impl Load {
         }
     }
 
-    /// Kills nodes, one after the other, each when messages go on behind the one before.
+    /// Kills and restarts the nodes in turn, waiting after each until messages flow again.
     fn kill(&self, nodes: &mut [Server]) -> Result<()> {
         for victim in [0, 1, 2, 0] {
             let before = self.ledger.lock().unwrap().done.len();
@@ -202,12 +202,12 @@ fn nodes_that_are_killed_under_load_lose_nothing_and_bring_nothing_back() -> Res
             });
         }
         load.is_over.store(true, Ordering::Relaxed);
-        // Each of those that wait gets one.
+        // Send one end marker for each waiting consumer.
         let mut last = load.connect(0)?;
         (0..3).try_for_each(|_| last.put("/queue/load", "end"))?;
         outcome
     })?;
-    // Nothing else is left.
+    // Only the unacknowledged end markers remain in the queue.
     let mut reader = load.connect(1)?;
     reader.subscribe("0", "/queue/load", "auto", &[])?;
     assert_eq!(reader.bodies(3)?, ["end"; 3]);
@@ -216,7 +216,7 @@ fn nodes_that_are_killed_under_load_lose_nothing_and_bring_nothing_back() -> Res
     Ok(())
 }
 
-/// Readers look twice a second who leads. By then they have asked the new one for messages.
+/// Queue readers check for a new leader every 500 ms, so after this delay they have sent it a pull request.
 const LOOKED: Duration = Duration::from_millis(600);
 
 #[tokio::test]
@@ -229,7 +229,7 @@ async fn a_new_leader_keeps_an_auto_delete_queue_that_was_declared_again() -> Re
     consumer.subscribe("0", "/queue/q", "auto", &[auto_delete])?;
     consumer.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
     producer.ask("SEND", &[("destination", "/queue/q"), auto_delete], "kept")?;
-    // It may be refused while the new cluster moves the leader by itself.
+    // The step-down may be refused while the new cluster is transferring leadership itself.
     operator
         .call("STREAM.LEADER.STEPDOWN.$QUEUE_q", &Value::Null)
         .await?;

@@ -118,7 +118,7 @@ fn temporary_queues_follow_their_client_to_another_node() -> Result<()> {
         first.subscribe(queue, queue, "auto", &[auto_delete])?;
         first.ask("UNSUBSCRIBE", &[("id", queue)], "")?;
         second.ask("SEND", &[("destination", queue), auto_delete], "kept")?;
-        // On this node, it waits for the decision to delete the queue.
+        // On this node, the SUBSCRIBE waits until the pending auto-delete is decided.
         first.subscribe(queue, queue, "auto", &[auto_delete])?;
         assert_eq!(first.message()?.body, "kept");
     }

@@ -1,4 +1,4 @@
-//! Who is let in, and what ends a connection.
+//! Connection handshake, authentication, heart-beats and errors.
 
 use anyhow::Result;
 use mainstem_tests::server::Signal;
@@ -40,7 +40,7 @@ fn signs_of_life_go_both_ways() -> Result<()> {
         "",
     )?;
     assert_eq!(client.frame()?.header("heart-beat"), "100,200");
-    // Nothing more is said: line ends come, and then the end.
+    // The client stays silent, so it receives heart-beats and then a timeout error.
     let frame = client.error()?;
     assert_eq!(frame.header("message"), "heart-beat timeout");
     Ok(())
@@ -88,7 +88,7 @@ fn users_have_their_accounts_and_rights() -> Result<()> {
         );
         assert_eq!(error.header("receipt-id"), "no");
     }
-    // The queue of a durable subscription has what is published to its topic, and no other queue can be read as one.
+    // A durable subscription's queue holds only its topic's messages: naming an existing queue must not give read access to it.
     let mut client = login("a", "pa", "some.host")?;
     assert_eq!(client.frame()?.command, "CONNECTED");
     client.put("/queue/mine", "")?;
@@ -101,7 +101,7 @@ fn users_have_their_accounts_and_rights() -> Result<()> {
     client.send("SUBSCRIBE", &durable, "")?;
     let error = client.error()?;
     assert!(error.header("message").contains("in use"), "{error:?}");
-    // A queue of the same name in another account is another one.
+    // Queue names are scoped to the account.
     let mut other = login("b", "pb", "B")?;
     assert_eq!(other.frame()?.command, "CONNECTED");
     other.subscribe("0", "/queue/mine", "auto", &[])?;

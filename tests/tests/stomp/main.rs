@@ -1,4 +1,4 @@
-//! STOMP, frame by frame and with stomp.py.
+//! STOMP tests, using raw frames and stomp.py.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
 mod arguments;

@@ -1,4 +1,4 @@
-//! Queues keep their messages until somebody has acknowledged them.
+//! Queues keep their messages until they are acknowledged.
 
 use std::time::Duration;
 
@@ -49,14 +49,14 @@ fn what_a_client_had_comes_back_first_and_in_order() -> Result<()> {
     let mut lost = connect(&server)?;
     lost.subscribe("0", "/queue/q", "client", &[("prefetch-count", "5")])?;
     let got: Vec<_> = (0..5).map(|_| lost.message()).collect::<Result<_>>()?;
-    // With all before it.
+    // In `client` mode, an ACK is cumulative.
     lost.ask("ACK", &[("id", got[1].header("ack"))], "")?;
     assert_eq!(lost.bodies(2)?, bodies(6..=7));
     lost.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
     let mut next = connect(&server)?;
     next.subscribe("0", "/queue/q", "client", &[])?;
     assert_eq!(next.bodies(8)?, bodies(3..=10));
-    // Without a word it is the same, as soon as the broker sees it.
+    // A dropped connection also requeues its messages, once the broker notices.
     drop(next);
     let mut last = connect(&server)?;
     last.subscribe("0", "/queue/q", "auto", &[])?;
@@ -76,7 +76,7 @@ fn those_who_compete_take_turns() -> Result<()> {
         for number in 0..2 {
             sender.put("/queue/q", &format!("{round}.{number}"))?;
         }
-        // Each has one, as neither may have two.
+        // With a prefetch count of 1, each consumer gets one message.
         for client in &mut clients {
             let message = client.message()?;
             assert!(
@@ -172,13 +172,13 @@ fn a_queue_stays_when_its_readers_leave() -> Result<()> {
         let mut client = connect(&server)?;
         client.subscribe("0", "/queue/q", "client", &[])?;
         assert_eq!(client.bodies(2)?, bodies(1..=2));
-        // Only the queue of a subscription to a topic ends with it.
+        // A durable UNSUBSCRIBE deletes only the queue of a topic subscription.
         client.ask("UNSUBSCRIBE", &[("id", "0"), ("durable", "true")], "")?;
     }
     Ok(())
 }
 
-/// A reader's request for messages has been made again by then, and the first one would be over.
+/// Long enough for the queue reader to renew its pull request, and for the first request to expire.
 const IDLE: Duration = Duration::from_secs(12);
 
 #[test]
@@ -196,7 +196,7 @@ fn what_comes_after_a_quiet_time_comes_for_the_first_time() -> Result<()> {
     Ok(())
 }
 
-/// More than the 4,096 that a connection waits for at once.
+/// Each burst exceeds a connection's limit of 4,096 pending publishes.
 #[test]
 fn the_end_of_a_burst_is_stored_although_nothing_follows() -> Result<()> {
     let server = start("")?;

@@ -1,4 +1,4 @@
-//! Subscriptions that take only some messages of a queue.
+//! Selectors: subscriptions that receive only the matching messages of a queue.
 
 use anyhow::Result;
 use mainstem_tests::server::{Server, Signal};
@@ -10,13 +10,13 @@ fn connect(server: &Server) -> Result<Client> {
     Client::connect(address(server)?)
 }
 
-/// Sends a message whose body is its kind and its number.
+/// Sends a message whose body is `kind` followed by `number`.
 fn send(client: &mut Client, to: &str, (kind, number): (&str, usize), more: &[(&str, &str)]) -> Result<()> {
     let headers = [&[("destination", to), ("kind", kind)], more].concat();
     client.ask("SEND", &headers, &format!("{kind}{number}"))
 }
 
-/// Reads the queue one message at a time.
+/// Subscribes to the queue with a prefetch count of 1.
 fn reader(server: &Server, more: &[(&str, &str)]) -> Result<Client> {
     let mut client = connect(server)?;
     client.subscribe(
@@ -28,7 +28,7 @@ fn reader(server: &Server, more: &[(&str, &str)]) -> Result<Client> {
     Ok(client)
 }
 
-/// Takes and acknowledges the next messages, none of which has come before.
+/// Receives and acknowledges `count` messages, asserting that none is a redelivery.
 fn take(client: &mut Client, count: usize) -> Result<Vec<String>> {
     let one = |_| {
         let message = client.message()?;
@@ -67,7 +67,7 @@ fn what_was_overtaken_is_there_after_a_restart() -> Result<()> {
     for signal in [Signal::TERM, Signal::KILL] {
         let mut server = start("")?;
         let mut sender = connect(&server)?;
-        // More than a slice, and than is reserved at once.
+        // More messages than one selector scan covers, and than one delivery reservation.
         for number in 0..3_000 {
             sender.send(
                 "SEND",
@@ -142,7 +142,8 @@ fn subscriptions_with_a_queue_of_their_own_and_logs_leave_the_others_out() -> Re
 #[test]
 fn the_selector_of_a_queue_has_a_bound() -> Result<()> {
     let nodes = start_cluster()?;
-    // One kind for each reader: a message on its way to one that has just left comes back marked as redelivered.
+    // Use a separate kind for each reader: a message in flight to a reader that has just unsubscribed would be marked as
+    // redelivered.
     for (node, kind) in nodes.iter().zip(["a", "b", "c"]) {
         let selector = |len: usize| format!("kind IN ('{kind}', '{}')", "x".repeat(len - 17));
         let mut client = reader(node, &[("selector", &selector(1024))])?;

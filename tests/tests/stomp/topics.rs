@@ -1,4 +1,4 @@
-//! Topics are live subjects, which all protocols share.
+//! STOMP topics map to live subjects, which all protocols share.
 
 use anyhow::{Context as _, Result};
 use async_nats::{HeaderMap, Subscriber};
@@ -19,7 +19,7 @@ async fn topics_are_subjects() -> Result<()> {
     let nats = async_nats::connect(server.nats_address()?.to_string()).await?;
     let mut stomp = Client::connect(address(&server)?)?;
     let mut subscription = nats.subscribe("a.>").await?;
-    // Its own message comes when the broker knows of the subscription.
+    // Receiving its own message confirms that the broker has registered the subscription.
     nats.publish("a.ready", "".into()).await?;
     next(&mut subscription).await?;
     stomp.subscribe("s", "/topic/a.*", "auto", &[])?;
@@ -49,7 +49,7 @@ async fn topics_are_subjects() -> Result<()> {
     let mut headers = HeaderMap::new();
     headers.insert("Kind", "book");
     nats.publish_with_headers("a.c", headers, "back".into()).await?;
-    // The client's tasks rest while this thread waits for the other one.
+    // Flush first: the NATS client's tasks cannot run while this thread blocks on the STOMP client.
     nats.flush().await?;
     let message = stomp.message()?;
     assert_eq!(

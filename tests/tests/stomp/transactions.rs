@@ -1,4 +1,4 @@
-//! What a transaction holds happens when it is committed.
+//! Operations in a transaction take effect on COMMIT.
 
 use anyhow::Result;
 use mainstem_tests::stomp::{Client, address, start};
@@ -25,7 +25,7 @@ fn messages_and_acknowledgements_wait_for_commit() -> Result<()> {
     let mut got = client.bodies(2)?;
     got.sort();
     assert_eq!(got, ["COMMIT", "COMMIT"]);
-    // It is acknowledged once and for all.
+    // The committed ACK is final: the message is not redelivered after a reconnect.
     drop(client);
     let mut client = Client::connect(address(&server)?)?;
     client.subscribe("in", "/queue/in", "auto", &[])?;

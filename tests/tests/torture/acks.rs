@@ -1,25 +1,25 @@
-//! What must hold of a consumer's acknowledgements.
+//! Checker for the invariants of a consumer's acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::world::{Findings, Wrong};
 
-/// What happened before what: a later moment is a higher number.
+/// Logical timestamp that orders pulls and confirmations.
 pub type Moment = u64;
 
-/// What is known of one consumer.
+/// History of one consumer, as observed by its clients.
 #[derive(Default)]
 pub struct Acks {
     now: Moment,
-    /// When the acknowledgement of a sequence was confirmed.
+    /// Logical time at which the broker confirmed each sequence's acknowledgement.
     confirmed: BTreeMap<u64, Moment>,
-    /// What was published, by the sequence that it was acknowledged with.
+    /// Body of each acknowledged publish, by stream sequence.
     stored: BTreeMap<u64, u64>,
-    /// What was delivered first, by sequence.
+    /// Body of the first delivery, by stream sequence.
     delivered: BTreeMap<u64, u64>,
-    /// What somebody acknowledged, whether or not that arrived.
+    /// Sequences for which a client sent an acknowledgement, whether or not it arrived.
     acknowledged: BTreeSet<u64>,
-    /// The highest floor that anybody was told.
+    /// The highest ack floor that any client has observed.
     floor: u64,
     pub redelivered: u64,
     findings: Findings,
@@ -37,12 +37,12 @@ impl Acks {
         self.confirmed.len() as u64
     }
 
-    /// The last sequence that a publisher was told.
+    /// Returns the highest sequence acknowledged to a publisher.
     pub fn last(&self) -> Option<u64> {
         self.stored.keys().next_back().copied()
     }
 
-    /// A publish was acknowledged.
+    /// Records an acknowledged publish.
     pub fn store(&mut self, sequence: u64, body: u64) {
         let other = self.stored.insert(sequence, body);
         self.findings.check(other.is_none(), Wrong::Twice, || {
@@ -50,13 +50,14 @@ impl Acks {
         });
     }
 
-    /// Somebody begins to ask for messages.
+    /// Records the start of a pull request, and returns its logical time.
     pub fn begin_pull(&mut self) -> Moment {
         self.now += 1;
         self.now
     }
 
-    /// A message came for whoever began to ask at that moment. What was confirmed later may have been on its way.
+    /// Records a delivery for the pull that started at `pull_started`. If the ack was confirmed after that time, the delivery
+    /// may already have been in flight, so it is allowed.
     pub fn deliver(&mut self, begun: Moment, sequence: u64, deliveries: u64, body: u64) {
         if let Some(first) = self.delivered.get(&sequence) {
             self.redelivered += 1;
@@ -75,7 +76,7 @@ impl Acks {
         });
     }
 
-    /// Somebody is about to acknowledge it.
+    /// Records an acknowledgement. Call this before sending it.
     pub fn acknowledge(&mut self, sequence: u64) {
         self.acknowledged.insert(sequence);
     }
@@ -85,7 +86,7 @@ impl Acks {
         self.confirmed.entry(sequence).or_insert(self.now);
     }
 
-    /// Somebody begins to ask where the consumer stands: what has to be answered at least.
+    /// Returns the lowest ack floor that a consumer info request starting now may report.
     pub fn begin_look(&self) -> u64 {
         self.floor
     }
@@ -104,7 +105,7 @@ impl Acks {
         self.floor = self.floor.max(floor);
     }
 
-    /// After everything was taken of a stream that ends at `last`.
+    /// Runs the final checks, after the stream has been drained up to sequence `last`.
     pub fn check(&self, last: u64) {
         let missed: Vec<u64> = (1..=last)
             .filter(|sequence| !self.delivered.contains_key(sequence))
@@ -123,7 +124,7 @@ impl Acks {
                 format!("{sequence} was {body}, and is delivered as {delivered:?}")
             });
         }
-        // What nobody got an answer to may have come since.
+        // The floor may exceed `last`, because unacknowledged publishes may have been stored since.
         self.findings.check(self.floor >= last, Wrong::Lost, || {
             format!(
                 "all was acknowledged up to {last}, and the floor is {}",

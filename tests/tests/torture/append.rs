@@ -1,4 +1,4 @@
-//! Producers of one stream: unique values, many in flight.
+//! Append workload: producers publish unique values to one stream, with many in flight.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -14,31 +14,31 @@ use serde_json::{Value, json};
 use crate::world::{World, Wrong, login, within};
 
 pub const STREAM: &str = "log";
-/// Publishes of one producer that wait for their acknowledgement.
+/// Maximum number of unacknowledged publishes per producer.
 const WINDOW: usize = 16;
-/// How long an answer may take. The broker waits for a new leader for some seconds.
+/// Timeout for a response. The broker may wait several seconds for a new leader.
 const PATIENCE: Duration = Duration::from_secs(8);
-/// How long one that sends its messages one by one waits for an answer, before it sends the next.
+/// Time that a [`Kind::Pulse`] producer waits for a response before it sends the next message.
 const PULSE: Duration = Duration::from_millis(400);
-/// Longer than any run, in which an id counts.
+/// Longer than any run, so message IDs are always deduplicated.
 const DUPLICATE_WINDOW_NS: u64 = 4 * 3600 * 1_000_000_000;
 
-/// What is known of a publish.
+/// Outcome of a publish, as known to its producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Unknown,
     Acknowledged(u64),
-    /// The broker said that it did not take effect.
+    /// The broker responded that the publish did not take effect.
     Refused,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Many in flight.
+    /// Keeps up to [`WINDOW`] publishes in flight.
     Windowed,
-    /// The same, and messages have ids: what got no answer is sent again, through any node.
+    /// Like `Windowed`, but with message IDs: publishes without a response are resent through any node.
     Retrying,
-    /// One by one. An answer that does not come holds up nothing: it shows how long nothing is acknowledged.
+    /// Publishes one message at a time, with a short timeout, to measure how long acknowledgements are unavailable.
     Pulse,
 }
 
@@ -46,16 +46,16 @@ pub fn subject(producer: u64) -> String {
     format!("{STREAM}.{producer}")
 }
 
-/// A message says whose it is, and how long: whoever reads it knows every byte of it.
+/// Builds a payload that encodes its producer and length, so that a reader can verify every byte.
 pub fn payload(producer: u64, connection: u64, n: u64, filler: usize) -> String {
     format!("{producer} {connection} {n} {filler} {}", "x".repeat(filler))
 }
 
-/// Publishes messages with numbers from 1 on.
+/// Publishes messages numbered from 1.
 pub struct Producer {
     pub id: u64,
     pub kind: Kind,
-    /// By number, from 1 on.
+    /// Outcome of each message; message `n` is at index `n - 1`.
     pub fates: Vec<Fate>,
     pub refused: u64,
     connection: u64,
@@ -82,7 +82,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Works at its node, of these, until the run is over.
+    /// Publishes through `nodes[node]`, or a random node for [`Kind::Retrying`], until the run ends.
     pub async fn run(
         mut self,
         node: usize,
@@ -97,7 +97,7 @@ impl Producer {
             };
             if let Ok(mut api) = login(address).await {
                 self.connection += 1;
-                // Why it ended is no matter: what was not answered is unknown.
+                // Ignore the error: publishes without a response keep an unknown outcome.
                 drop(match self.kind {
                     Kind::Pulse => self.pulse(&mut api, &world, &mut random).await,
                     _ => self.publish(&mut api, &world, &mut random).await,
@@ -141,7 +141,7 @@ impl Producer {
         Ok(())
     }
 
-    /// A new number; or, where ids are there to make it harmless, one that was acknowledged.
+    /// Returns the next message number. A retrying producer sometimes repeats an acknowledged one to test deduplication.
     fn choose(&mut self, random: &mut Random) -> u64 {
         let count = self.fates.len() as u64;
         if self.kind == Kind::Retrying && count > 0 && random.chance(3) {
@@ -171,7 +171,7 @@ impl Producer {
 
     fn answered(&mut self, n: u64, answer: &Message, world: &World) -> Result<()> {
         let answer: Value = match answer.status() {
-            // Nobody took it.
+            // A status reply, such as no responders, counts as a refusal.
             Some(_) => json!({"error": {}}),
             None => serde_json::from_slice(&answer.payload)?,
         };
@@ -181,7 +181,7 @@ impl Producer {
         if !answer["error"].is_null() {
             self.refused += 1;
             if self.kind == Kind::Retrying {
-                // It is sent again: then it may take effect.
+                // The message will be resent, so it may still take effect.
                 self.unknown.insert(n);
             } else {
                 *fate = Fate::Refused;
@@ -199,7 +199,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Where what was acknowledged stands.
+    /// Returns the stream sequences of the acknowledged messages.
     pub fn acknowledged(&self) -> impl Iterator<Item = u64> {
         self.fates.iter().filter_map(|fate| match fate {
             Fate::Acknowledged(sequence) => Some(*sequence),

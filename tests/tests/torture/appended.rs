@@ -1,4 +1,4 @@
-//! What must hold of the stream that producers appended to.
+//! Checker for the invariants of the append workload's stream.
 
 use std::collections::HashMap;
 
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use crate::append::{self, Fate, Producer};
 use crate::world::{Findings, Wrong};
 
-/// A message of the stream.
+/// A message read back from the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
     pub sequence: u64,
@@ -18,7 +18,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// Fails if it is not what its producer sends, byte for byte.
+    /// Parses a message. Fails unless it matches the producer's payload byte for byte.
     pub fn parse(sequence: u64, subject: &str, payload: &[u8]) -> Result<Row> {
         let text = std::str::from_utf8(payload)?;
         let mut words = text.split(' ');
@@ -40,7 +40,7 @@ impl Row {
     }
 }
 
-/// What is there was sent, and each producer finds what it was told.
+/// Checks that every stored message was sent, and that the stream matches each producer's outcomes.
 pub fn check_producers(producers: &[Producer], rows: &[Row], findings: &Findings) {
     let sent: HashMap<u64, u64> = producers
         .iter()
@@ -57,8 +57,8 @@ pub fn check_producers(producers: &[Producer], rows: &[Row], findings: &Findings
     }
 }
 
-/// What was acknowledged is there, what was refused is not, nothing is there twice, and each connection's messages are
-/// in order.
+/// Checks that acknowledged messages are stored, refused ones are not, none is duplicated, and each connection's messages are in
+/// order.
 fn check_producer(producer: &Producer, rows: &[Row], findings: &Findings) {
     let id = producer.id;
     let mut places: HashMap<u64, u64> = HashMap::new();
@@ -71,7 +71,7 @@ fn check_producer(producer: &Producer, rows: &[Row], findings: &Findings) {
                 row.n, row.sequence
             )
         });
-        // What is sent again is sent first by the next connection.
+        // Resends do not break this order, because the next connection sends them first.
         let last = last_of.insert(row.connection, row.n).unwrap_or(0);
         findings.check(row.n > last, Wrong::Disorder, || {
             format!(

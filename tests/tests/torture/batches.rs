@@ -1,4 +1,4 @@
-//! Atomic batches: each is stored whole, contiguous and once, or not at all.
+//! Atomic batch workload: each batch is stored completely, contiguously and once, or not at all.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ const STREAM: &str = "batches";
 const SIZE: u64 = 8;
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// By subject, of which each batch has its own.
+/// Outcome of each batch, keyed by its unique subject.
 type Fates = HashMap<String, Fate>;
 
 /// A message's stream sequence, subject and batch sequence.

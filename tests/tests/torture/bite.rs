@@ -1,5 +1,5 @@
-//! Each kind of fault does what its name says, and a cluster that loses something is found out: without that, a run that finds
-//! nothing would mean nothing.
+//! Self-tests of the torture harness: each fault has its intended effect, and data loss is detected. Without them, a clean run
+//! would prove nothing.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,18 +19,18 @@ use crate::run::{Plan, prepare, run};
 use crate::signs::{Eyes, Signs};
 use crate::world::{World, Wrong, within};
 
-/// How long a publish may take.
+/// Timeout for a probe publish.
 const ANSWER: Duration = Duration::from_secs(1);
-/// How long a node that stands still is listened to.
+/// Time for which a paused node is checked for silence.
 const SILENCE: Duration = Duration::from_millis(50);
-/// How long the rest may take until it works without those that are gone.
+/// Timeout for a fault's symptoms to appear, and for the remaining nodes to recover.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Some faults need luck: that nobody else begins to lead meanwhile, or that something was not synced yet.
+/// Attempts per fault. Some depend on timing: leadership must not change meanwhile, or some data must still be unsynced.
 const TRIES: usize = 10;
-/// Files that are hurt at once: some of them hold nothing that a node would miss.
+/// Number of file corruptions per attempt. One is not enough, because the node does not need every file.
 const HURT: usize = 8;
 
-/// How many nodes have a publish acknowledged.
+/// Returns the number of nodes through which a publish is acknowledged.
 async fn count_working(nemesis: &Nemesis) -> usize {
     let probe = async |node| within(ANSWER, nemesis.probe(node)).await.is_ok();
     let works = future::join_all((0..nemesis.nodes.len()).map(probe)).await;
@@ -51,7 +51,7 @@ async fn await_working(nemesis: &Nemesis, count: usize) -> Result<()> {
     }
 }
 
-/// Returns which node has been struck.
+/// Waits until the symptoms of `fault` appear, and returns the affected node.
 async fn await_signs(nemesis: &Nemesis, eyes: &Eyes, fault: Fault) -> Result<usize> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -65,7 +65,7 @@ async fn await_signs(nemesis: &Nemesis, eyes: &Eyes, fault: Fault) -> Result<usi
     }
 }
 
-/// Strikes, sees that it did what it should, and heals.
+/// Injects `fault`, verifies its effect, and heals the cluster.
 async fn bites(nemesis: &mut Nemesis, eyes: &Eyes, fault: Fault) -> Result<()> {
     nemesis.await_recovery().await?;
     let (leader, taken) = (nemesis.leader().await?, nemesis.lost_bytes + nemesis.lost_names);
@@ -96,7 +96,7 @@ async fn bites(nemesis: &mut Nemesis, eyes: &Eyes, fault: Fault) -> Result<()> {
     );
     let signs = Signs::expected(fault, victim);
     match signs.gone.len() + signs.still.len() {
-        // Who can not reach one of the others may work, or not.
+        // A node that cannot reach one of its peers may or may not keep working.
         _ if fault == Fault::OneWay => {}
         0 | 1 => await_working(nemesis, 2).await?,
         _ => await_working(nemesis, 0).await?,
@@ -118,7 +118,7 @@ async fn bites(nemesis: &mut Nemesis, eyes: &Eyes, fault: Fault) -> Result<()> {
     nemesis.await_bulk().await
 }
 
-/// A node's wall clock in RFC 3339, which sorts by time.
+/// Returns a node's wall clock in RFC 3339 format, which sorts by time.
 async fn clock(nodes: &Nodes, node: usize) -> Result<String> {
     let mut api = Api::login_at(nodes.address(node), r#""user":"sys","pass":"secret""#).await?;
     let filter = format!(r#"{{"server_name":"n{node}"}}"#);
@@ -126,7 +126,7 @@ async fn clock(nodes: &Nodes, node: usize) -> Result<String> {
     Ok(varz["server"]["time"].as_str().context("a time")?.to_owned())
 }
 
-/// Who stands still says nothing, and goes on from there.
+/// Checks that paused nodes do not respond, then heals the cluster and checks that they resume.
 async fn goes_on(nemesis: &mut Nemesis, signs: &Signs) -> Result<()> {
     let mut silent = Vec::new();
     for node in &signs.still {
@@ -142,7 +142,7 @@ async fn goes_on(nemesis: &mut Nemesis, signs: &Signs) -> Result<()> {
     Ok(())
 }
 
-/// A node whose files were hurt says so, and comes back as another one.
+/// Checks that a node with corrupted files quarantines its data and rejoins with a new ID.
 async fn is_noticed(
     nemesis: &mut Nemesis,
     fault: Fault,
@@ -160,7 +160,7 @@ async fn is_noticed(
         Ok((now.contains_key(&name) && now.get(&name) != ids.get(&name)).then_some(()))
     })
     .await?;
-    // Before that, the next one that goes may be one too many.
+    // Wait for full replication, or the next fault could cost a group its quorum.
     nemesis.await_whole().await
 }
 
@@ -179,7 +179,7 @@ async fn all_bite(faults: &[Fault], with_power: bool) -> Result<()> {
     let nodes = Nodes::start(Options { count: 3, with_power })?;
     prepare(&nodes).await?;
     let (world, eyes) = (World::new(), Eyes::open(&nodes)?);
-    // Somebody has to write, so that something is not synced yet.
+    // Keep a producer running, so that there is unsynced data to lose.
     let (addresses, mut random) = ((0..3).map(|node| nodes.address(node)).collect(), Random::new(1));
     let producer = Producer::new(0, Kind::Retrying).run(0, addresses, world.clone(), random.split());
     let producer = tokio::spawn(producer);
@@ -201,7 +201,7 @@ async fn all_bite(faults: &[Fault], with_power: bool) -> Result<()> {
     Ok(())
 }
 
-/// A disk that says it has synced, and has not, is caught when all lose their power: what was acknowledged is missed.
+/// With disks that ignore fsync, a cluster-wide power loss drops acknowledged data, and the checkers must report it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disks_that_lie_are_caught() -> Result<()> {
     let plan = Plan {

@@ -1,5 +1,5 @@
-//! Bridges of both MQTT versions to mosquitto, over a link that fails too. In each direction, acknowledged messages arrive,
-//! those of QoS 2 once, and both brokers end with the same retained values.
+//! Bridges of both MQTT versions to Mosquitto, over a link that also fails. In each direction, acknowledged messages must arrive
+//! (exactly once at QoS 2), and both brokers must end with the same retained values.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use crate::world::{World, Wrong, within};
 
 /// Each bridge's name, which is also its topic prefix, and its version.
 const BRIDGES: [(&str, &str); 2] = [("v5", "5"), ("v3", "3.1.1")];
-/// Covers the longest pause between two connection attempts.
+/// Timeout for a bridge to connect or catch up. It covers the longest reconnect backoff.
 const DRAIN: Duration = Duration::from_secs(150);
 const PACE: Duration = Duration::from_millis(100);
 const RETAINED_TOPICS: u64 = 16;
@@ -203,7 +203,7 @@ impl Lane {
         }
     }
 
-    /// Returns the last number that was acknowledged.
+    /// Publishes until the run ends, and returns the last acknowledged number.
     async fn publish(&self, id: u64) -> u64 {
         let (mut publisher, login) = (
             Publisher::new(&self.prefix, id),
@@ -223,7 +223,7 @@ impl Lane {
         publisher.number
     }
 
-    /// Sets and deletes values at every QoS. Both lanes of a bridge write to its two-way topics.
+    /// Sets and deletes retained values at every QoS. Both flows of a bridge write to its two-way topics.
     async fn retain(&self, mut random: Random) {
         let login = Login::v5(&format!("retainer-{}", self.id));
         let mut wire = None;

@@ -1,4 +1,4 @@
-//! Keys that clients at all nodes change by comparing and setting, and read.
+//! Key-value workload: clients on all nodes read keys and update them with compare-and-set.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use crate::world::{World, login, within};
 pub const STREAM: &str = "KV_torture";
 const KEYS: u64 = 4;
 const PATIENCE: Duration = Duration::from_secs(8);
-/// `wrong last sequence`: somebody else was first.
+/// Error code for `wrong last sequence`: another client updated the key first.
 const CONFLICT: u64 = 10071;
 const NOTHING_THERE: u64 = 10037;
 
-/// How a key is read.
+/// The API used to read a key.
 #[derive(Clone, Copy, Debug)]
 enum Way {
-    /// From the client's own node.
+    /// Direct get, served by the client's own node.
     Direct,
-    /// From whoever leads.
+    /// `STREAM.MSG.GET`, served by the leader.
     Leader,
 }
 
@@ -57,12 +57,12 @@ impl Bucket {
         self.history.lock()
     }
 
-    /// One client, at one node, until the run is over. Returns how often it was answered.
+    /// Runs one client against one node until the run ends. Returns the number of successful steps.
     pub async fn run(self, client: String, address: SocketAddr, mut random: Random) -> u64 {
         let (mut number, mut answers) = (0, 0);
         while !self.world.is_over() {
             if let Ok(mut api) = login(address).await {
-                // Why it ended is no matter: what was not answered is unknown.
+                // Ignore the error: operations without a response keep an unknown outcome.
                 while !self.world.is_over()
                     && let Ok(()) = self.step(&client, &mut number, &mut api, &mut random).await
                 {
@@ -74,7 +74,7 @@ impl Bucket {
         answers
     }
 
-    /// Reads a key, and often changes it then.
+    /// Reads a random key, then updates it half of the time.
     async fn step(&self, client: &str, number: &mut u64, api: &mut Api, random: &mut Random) -> Result<()> {
         let key = format!("$KV.torture.key{}", random.within(0..KEYS));
         let way = if random.chance(20) {
@@ -123,7 +123,7 @@ impl Bucket {
     }
 }
 
-/// The last revision of a key and its value; 0 if there is none.
+/// Returns a key's latest revision and value, or revision 0 if the key does not exist.
 async fn last(api: &mut Api, key: &str, way: Way) -> Result<(u64, String)> {
     match way {
         Way::Direct => last_direct(api, key).await,

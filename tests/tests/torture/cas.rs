@@ -1,5 +1,5 @@
-//! What must hold of keys that are changed by comparing and setting: there is one order of all that took effect, which
-//! is the order of revisions, and everybody who looks sees at least what anybody was told before.
+//! Linearizability checker for compare-and-set keys. Successful updates are totally ordered by revision, and a read must see at
+//! least the highest revision that any client had observed when the read started.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -12,14 +12,14 @@ use crate::world::{Findings, Wrong};
 pub struct Step {
     pub revision: u64,
     pub key: String,
-    /// The revision that its writer expected.
+    /// The revision that the writer expected to replace.
     pub expected: u64,
-    /// Unique.
+    /// Unique across all writes.
     pub value: String,
 }
 
 impl Step {
-    /// A value is `<node>.<client>.<number> <expected>`.
+    /// Parses a value of the form `<node>.<client>.<number> <expected>`.
     pub fn parse(revision: u64, subject: &str, payload: &[u8]) -> Result<Step> {
         let text = std::str::from_utf8(payload)?;
         let (_, expected) = text.split_once(' ').context("a value")?;
@@ -32,15 +32,15 @@ impl Step {
     }
 }
 
-/// What anybody was told of keys.
+/// Everything that the clients have observed about the keys.
 #[derive(Default)]
 pub struct History {
-    /// The highest revision of each key that anybody was told of, and by what.
+    /// The highest observed revision of each key, and the operation that reported it.
     told: BTreeMap<String, (u64, String)>,
-    /// Keys and values by revision: acknowledged, or read.
+    /// Key and value of each acknowledged or read revision.
     seen: BTreeMap<u64, (String, String)>,
     pub acknowledged: u64,
-    /// The key of each value that somebody tried to set.
+    /// The key of each attempted write, by value.
     sent: HashMap<String, String>,
     refused: HashSet<String>,
     findings: Findings,
@@ -54,18 +54,18 @@ impl History {
         }
     }
 
-    /// What whoever begins to look now has to see at least.
+    /// Returns the lowest revision of `key` that an operation starting now may observe.
     pub fn begin(&self, key: &str) -> u64 {
         self.told.get(key).map_or(0, |(revision, _)| *revision)
     }
 
-    /// Somebody tries to set a key. Returns what [`History::begin`] does.
+    /// Records an attempted write. Returns the same as [`History::begin`].
     pub fn send(&mut self, key: &str, value: &str) -> u64 {
         self.sent.insert(value.to_owned(), key.to_owned());
         self.begin(key)
     }
 
-    /// The highest revision that anybody saw.
+    /// Returns the highest acknowledged or read revision.
     pub fn last(&self) -> Option<u64> {
         self.seen.keys().next_back().copied()
     }
@@ -88,7 +88,7 @@ impl History {
         });
     }
 
-    /// A read that began when `begun` was what anybody had been told.
+    /// Records a read. `min_revision` is the result of [`History::begin`] from before the read.
     pub fn read(&mut self, begun: u64, key: &str, revision: u64, value: &str, how: &str) {
         self.findings.check(revision >= begun, Wrong::Stale, || {
             let told = self.told.get(key);
@@ -111,7 +111,7 @@ impl History {
         self.see(key, revision, value);
     }
 
-    /// Refused because the key is at another revision, if the broker said at which.
+    /// Records a refused write. `actual` is the key's current revision, if the broker reported it.
     pub fn refuse(&mut self, begun: u64, key: &str, expected: u64, value: &str, actual: Option<u64>) {
         self.refused.insert(value.to_owned());
         let Some(actual) = actual else { return };
@@ -124,7 +124,7 @@ impl History {
         self.tell(key, actual, &format!("the refusal of {value}"));
     }
 
-    /// Compares with all that took effect, in order.
+    /// Compares the history with all stored revisions, given in order.
     pub fn check(&self, steps: &[Step]) {
         let findings = &self.findings;
         let mut last: HashMap<&str, u64> = HashMap::new();
@@ -151,7 +151,7 @@ impl History {
                 format!("revision {revision} was {value:?} of {key}, and is {step:?}")
             });
         }
-        // What was shown is looked at above: the rest is what refusals said.
+        // Acknowledged and read revisions were checked above; the remaining ones were reported by refusals.
         let said = self
             .told
             .iter()

@@ -1,4 +1,4 @@
-//! Disks that lose what was written.
+//! Corruption of files in a node's data directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use mainstem_tests::random::Random;
 
-/// Bytes that are flipped at most.
+/// Exclusive upper bound on the number of flipped bits.
 const FLIPPED: u64 = 16;
 
-/// What happens to one file.
+/// The kind of damage done to one file.
 #[derive(Clone, Copy, Debug)]
 pub enum Damage {
     Flip,
@@ -18,7 +18,7 @@ pub enum Damage {
 }
 
 impl Damage {
-    /// Hurts some file below the folder, and says how.
+    /// Damages a random file under `dir`, and returns a description of the damage.
     pub fn strike(self, folder: &Path, random: &mut Random) -> Result<String> {
         folder.ancestors().take(2).try_for_each(remove_aside)?;
         let mut files = Vec::new();
@@ -51,7 +51,7 @@ impl Damage {
     }
 }
 
-/// Folders that were set aside are taken away, as an operator does. They stand beside a store, or below it.
+/// Removes quarantined directories, as an operator would. They are located next to the store or inside it.
 fn remove_aside(folder: &Path) -> Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -62,7 +62,7 @@ fn remove_aside(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Files that hold something. What was set aside is not used any more.
+/// Collects the non-empty files, except for the ballast, lock files and quarantined directories.
 fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     let entries = fs::read_dir(folder).with_context(|| folder.display().to_string())?;
     for entry in entries {

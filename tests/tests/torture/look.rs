@@ -1,4 +1,4 @@
-//! What is left of the streams when a run has ended: on every node the same, and what clients were told.
+//! Final check of the streams after a run: all replicas must be identical and match the responses that clients received.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -16,9 +16,9 @@ use crate::sources;
 use crate::work::{self, Job, Work};
 use crate::world::{Findings, World, Wrong, login, within};
 
-/// How long a node may take to say where a stream ends.
+/// Timeout for a node to report a stream's last sequence.
 const ANSWER: Duration = Duration::from_secs(30);
-/// How long whoever led when nodes were cut off may take to hear that it does not any more, and that there is more.
+/// Time allowed for a stale leader to learn, after a partition, of its replacement and of newer messages.
 const NEWS: Duration = Duration::from_secs(10);
 
 pub async fn look(
@@ -54,7 +54,7 @@ pub async fn look(
     Ok(())
 }
 
-/// Where a stream ends, of which clients were told up to `told`, and what each node has of it.
+/// Returns a stream's last sequence and each node's messages. `last_acked` is the highest sequence that clients have observed.
 pub async fn read<T>(
     nemesis: &Nemesis,
     stream: &str,
@@ -62,7 +62,7 @@ pub async fn read<T>(
     parse: impl Fn(u64, &str, &[u8]) -> Result<T>,
     findings: &Findings,
 ) -> Result<(u64, Vec<Vec<T>>)> {
-    // What was lost comes from nobody.
+    // After heavy data loss, do not wait for sequences that will never appear.
     let told = told.filter(|_| !findings.are_many());
     let nodes = &nemesis.nodes;
     let last = last_of(nodes, stream, told.unwrap_or(0)).await?;
@@ -72,7 +72,7 @@ pub async fn read<T>(
         let reading = nemesis.despite_damage(node, async || {
             rows.clear();
             let reading = replica::read(nodes.address(node), stream, last, |sequence, message| {
-                // What nobody got an answer to may still come, behind the end that was told.
+                // Unacknowledged publishes may still be stored after `last`.
                 if sequence <= last {
                     let subject = message.header("Nats-Subject").unwrap_or_default();
                     rows.push(parse(sequence, subject, &message.payload)?);
@@ -106,7 +106,7 @@ async fn last_of(nodes: &Nodes, stream: &str, told: u64) -> Result<u64> {
     }
 }
 
-/// All nodes have the same messages, without a gap.
+/// Checks that all nodes have the same messages, with no gaps.
 pub fn check_replicas<T: PartialEq + Debug>(
     replicas: &[Vec<T>],
     sequence: impl Fn(&T) -> u64,

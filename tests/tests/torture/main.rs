@@ -1,8 +1,9 @@
-//! A cluster of real processes under mixed load while nodes are killed, paused, cut off and lose their power: what was
-//! acknowledged is there, once, in order and on every node, and reads show it.
+//! Torture tests: a cluster of real processes under mixed load, while nodes are killed, paused, partitioned and lose power.
+//! Acknowledged writes must be stored exactly once, in order and on every node, and be visible to reads.
 //!
-//! `TORTURE_MINUTES`, `TORTURE_SEED` and `TORTURE_NODES` make a run longer, or another one (`make torture`).
-//! `TORTURE_FAULTS` picks kinds of faults by a part of their names. `TORTURE_REPORT` names a directory for reports.
+//! `TORTURE_MINUTES`, `TORTURE_SEED` and `TORTURE_NODES` set the duration, seed and cluster size (`make torture`).
+//! `TORTURE_FAULTS` selects fault kinds by comma-separated substrings of their names. `TORTURE_REPORT` names a directory for
+//! reports.
 
 mod acks;
 mod append;
@@ -61,7 +62,7 @@ fn faults() -> Vec<Fault> {
         .collect()
 }
 
-/// Runs wait for each other: they take over four minutes together.
+/// Runs one torture test and fails on any violation. Runs are serialized, and take over four minutes in total.
 async fn loses_nothing(nodes: usize, minutes: f64, small_disks: bool) -> Result<()> {
     let mut faults = faults();
     ensure!(!faults.is_empty(), "TORTURE_FAULTS names none");
@@ -107,7 +108,7 @@ async fn five_nodes_lose_nothing() -> Result<()> {
     loses_nothing(5, 1.5, false).await
 }
 
-/// Always short: the other clients' streams have no limits, and would fill the disks.
+/// Always short, because the other workloads' streams have no limits and would fill the disks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {

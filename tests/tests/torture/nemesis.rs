@@ -1,4 +1,4 @@
-//! What goes wrong with the nodes, from a seed.
+//! The nemesis: injects faults into the cluster in a seeded random order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::nodes::Nodes;
 use crate::timeline::Strike;
 use crate::world::{World, Wrong, login, within};
 
-/// How long the cluster may take until all nodes work again: what takes so long never ends, also on a machine that has much
-/// else to do. How long it took is in the report.
+/// Timeout for all nodes to work again. It is long enough that, even on a busy machine, exceeding it means the cluster is stuck.
+/// The report shows the actual times.
 const RECOVERY: Duration = Duration::from_secs(120);
 const ANSWER: Duration = Duration::from_secs(5);
-/// The free space on a small disk.
+/// Free space per disk during [`Fault::SmallDisks`].
 pub const FREE_BYTES: u64 = 64 << 20;
-/// Below the duplicate windows and timeouts that the clients rely on.
+/// Clock skew; less than the duplicate windows and timeouts that the clients rely on.
 const SKEW_SECONDS: i64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,7 +83,7 @@ impl Fault {
         (Fault::IsolateLeader..=Fault::SlowLinks).contains(&self)
     }
 
-    /// It strikes whoever leads.
+    /// Whether the fault targets the current leader.
     pub fn is_for_leader(self) -> bool {
         use Fault::{ClockSkew, IsolateLeader, KillLeader, LeaderDeaf, LeaderMute, PauseLeader};
         matches!(
@@ -92,7 +92,7 @@ impl Fault {
         )
     }
 
-    /// The disk of one node is hurt.
+    /// Whether the fault corrupts a node's files.
     pub fn is_damage(self) -> bool {
         (Fault::FlipOne..=Fault::LoseOne).contains(&self)
     }
@@ -107,13 +107,13 @@ impl Fault {
     }
 }
 
-/// What came of one kind of fault.
+/// Statistics for one kind of fault.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     pub times: u64,
-    /// The longest time without an acknowledgement while it lasted, and until all nodes worked again.
+    /// The longest time without an acknowledgement, from injection until recovery.
     pub gap_ms: u64,
-    /// The longest time from its end until all nodes worked.
+    /// The longest time from healing until all nodes worked again.
     pub recovery_ms: u64,
 }
 
@@ -124,9 +124,9 @@ pub struct Nemesis {
     pub lost_bytes: u64,
     pub lost_names: u64,
     pub faults: Vec<Fault>,
-    /// Those that have not had their turn.
+    /// Faults not yet injected in the current round.
     left: Vec<Fault>,
-    /// The node whose disk may be hurt.
+    /// The only node whose files may be corrupted.
     frail: usize,
     /// The last message that the current fault published.
     bulk: Option<Stored>,
@@ -135,7 +135,7 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// `faults`: those to choose from; what this machine can not do is left out.
+    /// Creates a nemesis that chooses from `faults`, except those that this machine does not support.
     pub fn new(nodes: Nodes, faults: &[Fault], mut random: Random, world: &Arc<World>) -> Nemesis {
         let can = |fault: &Fault| {
             (nodes.network.is_some() || !fault.needs_network())
@@ -157,7 +157,7 @@ impl Nemesis {
         }
     }
 
-    /// Any, but none again before all had their turn.
+    /// Picks a random fault. None repeats until all have been used.
     fn fault(&mut self) -> Fault {
         if self.left.is_empty() {
             self.left.clone_from(&self.faults);
@@ -166,7 +166,7 @@ impl Nemesis {
         self.left.swap_remove(chosen as usize)
     }
 
-    /// Makes one thing go wrong for a while, and waits until all nodes work again. An error ends the run.
+    /// Injects one fault for a random time, heals it, and waits until all nodes work again. An error ends the run.
     pub async fn strike(&mut self) -> Result<()> {
         sleep(Duration::from_millis(self.random.within(200..2000))).await;
         let fault = self.fault();
@@ -230,7 +230,7 @@ impl Nemesis {
             Fault::ClockSkew => {
                 self.nodes.skew_clock(victim, SKEW_SECONDS)?;
                 self.nodes.skew_clock((victim + 1) % count, -SKEW_SECONDS)?;
-                // The next leader inherits timestamps from its future.
+                // The next leader inherits timestamps that are ahead of its clock.
                 self.await_recovery().await?;
                 self.kill(&[victim], None)
             }
@@ -265,14 +265,14 @@ impl Nemesis {
         }
     }
 
-    /// These messages must be acknowledged while the fault lasts.
+    /// Publishes large messages, which must be acknowledged while the fault lasts.
     async fn publish_bulk(&mut self, node: usize, count: u64, bytes: usize) -> Result<()> {
         let mut api = login(self.nodes.address(node)).await?;
         self.bulk = Some(bulk::store(&mut api, BULK, count, bytes).await?);
         Ok(())
     }
 
-    /// Waits until every replica has caught up with what the fault published.
+    /// Waits until every replica has the messages that the fault published.
     pub async fn await_bulk(&mut self) -> Result<()> {
         let Some(last) = self.bulk.take() else {
             return Ok(());
@@ -284,18 +284,19 @@ impl Nemesis {
         Ok(())
     }
 
-    /// The leader, where the fault is for it and somebody knows; else any node.
+    /// Picks the target node: the leader for leader faults (if one is known), a fixed node for file damage, and otherwise a
+    /// random node.
     async fn victim(&mut self, fault: Fault) -> usize {
         let any = self.random.within(0..self.nodes.len() as u64) as usize;
         match fault {
             _ if fault.is_for_leader() => self.leader().await.unwrap_or(any),
-            // Always the same one: what was hurt and not noticed yet must not come to be a majority.
+            // Always the same node, so that undetected corruption never reaches a majority.
             _ if fault.is_damage() => self.frail,
             _ => any,
         }
     }
 
-    /// Who leads the group of the appended stream.
+    /// Returns the leader of the append workload's stream.
     pub async fn leader(&self) -> Result<usize> {
         for node in 0..self.nodes.len() {
             let asked = async {
@@ -332,14 +333,14 @@ impl Nemesis {
 
     fn lose_power(&mut self, numbers: &[usize]) -> Result<()> {
         let loss = match self.nodes.disks_lie {
-            // What is torn would be noticed as damage, before anybody misses a message.
+            // Torn writes would be detected as corruption before a checker could report lost messages.
             true => Loss::Everything,
             false => [Loss::Everything, Loss::Some][self.random.within(0..2) as usize],
         };
         self.kill(numbers, Some(loss))
     }
 
-    /// Starts what is down, and kills it before it is ready, or a little later.
+    /// Starts the nodes that are down, and kills them again during or shortly after startup.
     async fn kill_starting(&mut self) -> Result<()> {
         let down = self.nodes.down();
         self.nodes.start_again(&down)?;
@@ -364,7 +365,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Returns when each node has had a publish acknowledged that began after the call.
+    /// Waits until a new publish has been acknowledged through each node.
     pub async fn await_recovery(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY;
         for node in 0..self.nodes.len() {
@@ -378,7 +379,8 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Flipped bits may be found only when they are read, and then the node begins anew: what failed by that is done once more.
+    /// Runs `work`, and retries it once if it failed because `node` quarantined its data and restarted. Flipped bits may go
+    /// undetected until they are read.
     pub async fn despite_damage<T>(
         &self,
         node: usize,
@@ -398,14 +400,14 @@ impl Nemesis {
         work().await
     }
 
-    /// Returns when every group has all its replicas, and each of them all that was committed by now.
+    /// Waits until every group has all its replicas, and each replica has everything committed before this call.
     pub async fn await_whole(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY;
         let committed = self.retry(deadline, || self.nodes.committed()).await?;
         self.retry(deadline, || self.nodes.check_whole(&committed)).await
     }
 
-    /// The last error, if it does not work until then.
+    /// Retries `work` until `deadline`, then returns the last error.
     async fn retry<T>(&self, deadline: Instant, work: impl Fn() -> Result<T>) -> Result<T> {
         loop {
             match work() {
@@ -426,7 +428,7 @@ impl Nemesis {
     }
 }
 
-/// The stream that is asked whether a node works.
+/// The stream that receives the publishes that probe a node's health.
 pub const PROBE: &str = "probe";
 /// The size-limited stream that takes the large messages.
 pub const BULK: &str = "bulk";

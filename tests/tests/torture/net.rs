@@ -1,4 +1,4 @@
-//! A network of its own for each node, joined by a bridge, in which what one node sends to another can be lost.
+//! One network namespace per node, joined by a bridge. Each link can be cut in either direction.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,19 +12,19 @@ use std::thread;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Where nobody is: frames to it are lost.
+/// An unused MAC address; frames sent to it are dropped.
 const NOBODY: &str = "02:00:00:00:00:ff";
 
-/// Where the kernel has names for networks.
+/// Directory of the named network namespaces.
 const SPACES: &str = "/run/netns";
 
-/// Networks that this process has made.
+/// Number of networks that this process has created.
 static NETWORKS: AtomicU8 = AtomicU8::new(0);
 
-/// Network namespaces, one a node. Dropping it removes them.
+/// One network namespace per node. Dropping this removes them.
 pub struct Network {
     prefix: String,
-    /// Third byte of all addresses, of a range that is reserved for such tests (198.18.0.0/15).
+    /// Third octet of all addresses, within the range reserved for benchmarking (198.18.0.0/15).
     subnet: u8,
     count: usize,
     cut: BTreeSet<(usize, usize)>,
@@ -32,7 +32,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// `None`: this machine does not let us. It says why.
+    /// Creates the namespaces. If this machine does not allow it, prints the reason and returns `None`.
     pub fn make(count: usize) -> Option<Network> {
         if !rustix::process::geteuid().is_root() {
             println!("without root there are no partitions");
@@ -82,7 +82,7 @@ impl Network {
         format!("{}-{node}", self.prefix)
     }
 
-    /// Where the nodes reach the test process.
+    /// The address at which the nodes reach the test process.
     pub fn host(&self) -> Ipv4Addr {
         Ipv4Addr::new(198, 18, self.subnet, 254)
     }
@@ -91,11 +91,11 @@ impl Network {
         Ipv4Addr::new(198, 18, self.subnet, node as u8 + 1)
     }
 
-    /// A socket in a node's network: what is sent from it takes the way of what the node sends.
+    /// Opens a socket in a node's namespace, so that its packets follow the same path as the node's.
     pub fn socket(&self, node: usize) -> Result<UdpSocket> {
         let space = File::open(Path::new(SPACES).join(self.namespace(node)))?;
         let address = self.address(node);
-        // A thread of its own, as it does not come back from there.
+        // Use a separate thread, because it stays in the namespace.
         let making = thread::spawn(move || -> Result<UdpSocket> {
             move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network))?;
             Ok(UdpSocket::bind((address, 0))?)
@@ -103,7 +103,7 @@ impl Network {
         making.join().map_err(|_| anyhow!("no socket at {address}"))?
     }
 
-    /// From now on nothing arrives that `from` sends to `to`.
+    /// Drops all packets from `from` to `to`.
     pub fn cut(&mut self, from: usize, to: usize) -> Result<()> {
         self.point(from, to, NOBODY)?;
         self.cut.insert((from, to));
@@ -138,7 +138,7 @@ impl Network {
         iproute("tc", &format!("-s -n {} qdisc {arguments}", self.namespace(node)))
     }
 
-    /// Everything arrives again.
+    /// Removes all rate limits and restores all links.
     pub fn heal(&mut self) -> Result<()> {
         for node in std::mem::take(&mut self.limited) {
             self.tc(node, "del dev eth0 root")?;
@@ -149,7 +149,7 @@ impl Network {
         Ok(())
     }
 
-    /// Has `from` believe that this is the hardware address of `to`.
+    /// Sets the MAC address of `to` in the neighbour table of `from`.
     fn point(&self, from: usize, to: usize, hardware: &str) -> Result<()> {
         ip(&format!(
             "-n {} neigh replace {} lladdr {hardware} dev eth0 nud permanent",
@@ -161,7 +161,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // What is not there any more needs no removal.
+        // Ignore errors: the namespaces or the bridge may not exist.
         for node in 0..self.count {
             drop(ip(&format!("netns del {}", self.namespace(node))));
         }
@@ -197,7 +197,7 @@ fn iproute(program: &str, arguments: &str) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Removes what test processes left that were killed.
+/// Removes the namespaces and bridges left behind by killed test processes.
 fn remove_stale() {
     let Ok(spaces) = std::fs::read_dir(SPACES) else {
         return;
@@ -213,7 +213,7 @@ fn remove_stale() {
     }
 }
 
-/// The process that made a namespace, and its bridge.
+/// Parses a namespace's name into the PID of its creator and the name of its bridge.
 fn owner(name: &str) -> Result<(&str, &str)> {
     let (bridge, _) = name.split_once('-').context("none of ours")?;
     let pid = bridge.strip_prefix("ms").context("none of ours")?;

@@ -1,4 +1,4 @@
-//! The nodes of the cluster, as processes.
+//! The cluster's node processes.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::damage::Damage;
 use crate::net::Network;
 
-/// What a node listens for.
+/// Each node's listeners and their ports.
 const PORTS: [(&str, u16); 6] = [
     ("cluster", 6222),
     ("nats", 4222),
@@ -29,7 +29,7 @@ const PORTS: [(&str, u16); 6] = [
     ("kafka", 9092),
 ];
 
-/// Somebody who may ask for the state of the cluster.
+/// Users: `sys` can query the cluster status, and `a` runs the workloads.
 const USERS: &str = "auth:
   accounts: [{ name: A }]
   no_auth_user: a
@@ -43,21 +43,21 @@ const DISK_MIB: u64 = 512;
 /// See `faultfs/clock.c`.
 const SKEW_FILE: &str = "clock-skew";
 
-/// What nodes need besides their network.
+/// Cluster size and disk setup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     pub count: usize,
-    /// Power can fail: a library in each process writes an undo log. Otherwise each node gets a tmpfs that can shrink.
-    /// The two exclude each other, because the undo log keeps deleted files.
+    /// Enables simulated power failures: a preloaded library in each process writes an undo log. Otherwise each node gets a
+    /// tmpfs that can shrink. The two exclude each other, because the undo log keeps deleted files.
     pub with_power: bool,
 }
 
 pub struct Nodes {
-    /// First, so that they are unmounted before the directories are removed.
+    /// Declared first, so that the disks are unmounted before the directories are removed.
     pub disks: Vec<Mount>,
     nodes: Vec<Node>,
     pub network: Option<Network>,
-    /// They say that they have synced, and have not.
+    /// Whether the disks report fsyncs as successful without syncing.
     pub disks_lie: bool,
 }
 
@@ -66,7 +66,7 @@ struct Node {
     power: Option<Power>,
     ports: BTreeMap<&'static str, SocketAddr>,
     is_up: bool,
-    /// What it wrote before it was started last.
+    /// Log output from before the latest start.
     earlier_log: String,
 }
 
@@ -75,7 +75,7 @@ impl Nodes {
         Self::start_with(options, |_| Ok(String::new()))
     }
 
-    /// `settings` returns more configuration, given the address at which the nodes reach the test process.
+    /// Starts the nodes. `settings` returns extra configuration, given the address at which the nodes reach the test process.
     pub fn start_with(options: Options, settings: impl FnOnce(Ipv4Addr) -> Result<String>) -> Result<Nodes> {
         let network = Network::make(options.count);
         let settings = settings(network.as_ref().map_or(Ipv4Addr::LOCALHOST, Network::host))? + USERS;
@@ -132,12 +132,12 @@ impl Nodes {
         self.nodes.len()
     }
 
-    /// Where clients connect to; it stays the same.
+    /// Returns a node's NATS address, which is stable across restarts.
     pub fn address(&self, number: usize) -> SocketAddr {
         self.nodes[number].ports["nats"]
     }
 
-    /// Where the clients of a front connect to, on all nodes.
+    /// Returns a frontend's address on each node.
     pub fn addresses(&self, front: &str) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.ports[front]).collect()
     }
@@ -150,12 +150,12 @@ impl Nodes {
         self.nodes[number].server.pid()
     }
 
-    /// What a node wrote since it was started last, once it has written this.
+    /// Waits until a node logs `needle`, and returns its log since the latest start.
     pub fn await_log(&self, number: usize, needle: &str) -> Result<String> {
         self.nodes[number].server.await_log(needle)
     }
 
-    /// From now on no disk syncs, and all say that they do.
+    /// Makes all disks report fsyncs as successful without syncing.
     pub fn let_disks_lie(&mut self) -> Result<()> {
         self.disks_lie = true;
         let mut powers = self.nodes.iter().filter_map(|node| node.power.as_ref());
@@ -185,7 +185,7 @@ impl Nodes {
             .write_all_at(&seconds.to_ne_bytes(), 0)?)
     }
 
-    /// Kills nodes at one moment. What they wrote is kept, or lost as `loss` says.
+    /// Kills the nodes simultaneously. With `loss`, also simulates a power failure that discards unsynced writes.
     pub fn kill(&mut self, numbers: &[usize], loss: Option<Loss>, random: &mut Random) -> Result<Lost> {
         for number in numbers {
             self.signal(*number, Signal::KILL)?;
@@ -208,12 +208,12 @@ impl Nodes {
         Ok(all)
     }
 
-    /// Hurts what a node keeps that is down, and says how.
+    /// Damages a file of a stopped node, and returns a description of the damage.
     pub fn hurt(&self, number: usize, damage: Damage, random: &mut Random) -> Result<String> {
         damage.strike(&self.nodes[number].server.folder().join("store"), random)
     }
 
-    /// What each group with several replicas has committed, by number, as its leader says. An error: not all are led.
+    /// Returns each replicated group's commit index, by group number. Fails if a group has no leader.
     pub fn committed(&self) -> Result<BTreeMap<String, u64>> {
         let groups = self.replicated_groups()?;
         let committed = groups.iter().map(|group| {
@@ -226,7 +226,7 @@ impl Nodes {
         committed.collect()
     }
 
-    /// Every group has all its replicas, and each of them all that the group had committed earlier.
+    /// Checks that every group has all its replicas, and that each has reached the group's index in `committed`.
     pub fn check_whole(&self, committed: &BTreeMap<String, u64>) -> Result<()> {
         for group in &self.replicated_groups()? {
             let name = group["name"].as_str().unwrap_or_default();
@@ -234,7 +234,7 @@ impl Nodes {
                 [b'R', count, ..] => usize::from(count - b'0'),
                 _ => self.len(),
             };
-            // A group may be new since.
+            // The group may have been created after `committed` was read.
             let earlier = committed.get(&number(group)).copied().unwrap_or(0);
             let now = group["committed"].as_u64().context("committed")?;
             let has_all = |replica: &Value| {
@@ -248,7 +248,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// The ids under which nodes are part of the cluster, by name.
+    /// Returns the IDs of the active nodes, by name.
     pub fn ids(&self) -> Result<BTreeMap<String, String>> {
         let status = self.status()?;
         let nodes = status["nodes"].as_array().context("nodes")?;
@@ -259,7 +259,7 @@ impl Nodes {
             .collect())
     }
 
-    /// What the cluster says of its groups. Those of one node alone are left out: what it lost is lost.
+    /// Returns the status of all groups except single-replica ones, which cannot recover lost data.
     fn replicated_groups(&self) -> Result<Vec<Value>> {
         let mut status = self.status()?;
         let Value::Array(mut groups) = status["groups"].take() else {
@@ -287,7 +287,7 @@ impl Nodes {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    /// Starts nodes again, without waiting until they are ready.
+    /// Starts stopped nodes, without waiting until they are ready.
     pub fn start_again(&mut self, numbers: &[usize]) -> Result<()> {
         for number in numbers {
             let node = &mut self.nodes[*number];
@@ -299,7 +299,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Waits until nodes have started.
+    /// Waits until the nodes are ready.
     pub fn await_ready(&mut self, numbers: &[usize]) -> Result<()> {
         for number in numbers {
             let started = self.nodes[*number].server.await_ready();
@@ -308,14 +308,14 @@ impl Nodes {
         Ok(())
     }
 
-    /// Nodes that were killed and not started again.
+    /// Returns the nodes that were killed and not yet restarted.
     pub fn down(&self) -> Vec<usize> {
         (0..self.len())
             .filter(|number| !self.nodes[*number].is_up)
             .collect()
     }
 
-    /// Lets all go on that are paused or down, and all links work.
+    /// Undoes all faults: restores links, disks and clocks, resumes paused nodes and restarts killed ones.
     pub fn heal(&mut self) -> Result<()> {
         if let Some(network) = &mut self.network {
             network.heal()?;
@@ -332,13 +332,13 @@ impl Nodes {
         self.await_ready(&down)
     }
 
-    /// How often the process that runs now has found its store damaged, and begun anew.
+    /// Returns how often the node's current process has quarantined a damaged data directory.
     pub fn times_set_aside(&self, number: usize) -> usize {
         let log = self.nodes[number].server.log();
         log.matches("damaged data directory quarantined").count()
     }
 
-    /// Writes all logs into a folder.
+    /// Writes all nodes' logs to `dir`.
     pub fn keep_logs(&self, folder: &Path) -> Result<()> {
         std::fs::create_dir_all(folder)?;
         for (number, node) in self.nodes.iter().enumerate() {
@@ -349,7 +349,7 @@ impl Nodes {
     }
 }
 
-/// A node's process, in its network, and with its power.
+/// Builds the command that runs a node in its network namespace, with the fault injection libraries preloaded.
 fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power>)> {
     let mut launch = Launch::program(Path::new("/usr/bin/env"), "Server is ready")?;
     if let Some(space) = space {
@@ -359,7 +359,7 @@ fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power
     let mut preload = format!("LD_PRELOAD={}", faultfs::library("clock")?.display());
     if options.with_power {
         let failing = Power::new(&launch.folder().join("store"), launch.folder())?;
-        // Behind `ip`, which is none of those whose writes are watched.
+        // Set these variables after `ip`, so that its writes are not tracked.
         for (name, value) in failing.environment()? {
             match name {
                 "LD_PRELOAD" => preload = format!("{preload}:{}", value.display()),
@@ -373,7 +373,7 @@ fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power
     Ok((launch.free_http_ports().arg(program).arg("serve"), power))
 }
 
-/// A group's number: how many vote stands before it.
+/// Returns a group's number: the part of its name after the replica count.
 fn number(group: &Value) -> String {
     let name = group["name"].as_str().unwrap_or_default();
     name.rsplit('-').next().unwrap_or(name).to_owned()

@@ -1,7 +1,8 @@
-//! AMQP: queues with one publisher and one reader each, who go from node to node. What was confirmed comes, in order; and what was
-//! acknowledged by a transaction that was answered never comes again.
+//! AMQP workload: each queue has one publisher and one reader, which move between nodes. Confirmed messages must arrive in
+//! order, and a message acknowledged in a committed transaction must never be redelivered.
 //!
-//! The first queue shares its messages with one in which they die at once: each of them is a dead letter in the end.
+//! The first queue's messages are also routed to a queue in which they expire immediately. Each of them must end up as a dead
+//! letter.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
@@ -20,25 +21,25 @@ const DYING: &str = "dying";
 const DEAD: &str = "dead";
 const QUEUES: u64 = 3;
 const STEADY: usize = 2;
-/// Messages without a confirm, and messages that a reader has.
+/// Maximum number of unconfirmed messages per publisher.
 const WINDOW: u64 = 20;
 const PREFETCH: u16 = 50;
-/// How long an answer may take: the broker waits for a new leader for some seconds.
+/// Timeout for a response. The broker may wait several seconds for a new leader.
 pub const PATIENCE: Duration = Duration::from_secs(15);
-/// Without a message for so long a reader acknowledges what it has.
+/// Idle time after which a reader acknowledges the messages that it holds.
 const SILENCE: Duration = Duration::from_millis(500);
-/// How long it may take until all is read.
+/// Timeout for draining a queue.
 pub const DRAIN: Duration = Duration::from_secs(60);
 
-/// What is known of one queue.
+/// History of one queue, as observed by its clients.
 #[derive(Debug, Default)]
 pub struct Known {
     pub last: u64,
     pub confirmed: BTreeSet<u64>,
     pub seen: HashSet<u64>,
-    /// Acknowledged by transactions that were answered.
+    /// Messages acknowledged in a transaction whose commit was confirmed.
     pub done: HashSet<u64>,
-    /// What came for the first time, connection by connection.
+    /// First deliveries, in order of arrival, for each connection.
     pub first: Vec<Vec<u64>>,
 }
 
@@ -80,7 +81,7 @@ impl Queues {
         Ok(queues)
     }
 
-    /// All clients, which work until the run is over: each says how often it was answered.
+    /// Returns each client's name and future. A future runs until the run ends, and yields the client's number of responses.
     pub fn clients(&self, random: &mut Random) -> Vec<(String, impl Future<Output = u64> + Send + use<>)> {
         let all = (0..self.known.len()).flat_map(|queue| [(queue, true), (queue, false)]);
         all.map(|(queue, publishes)| {
@@ -99,7 +100,7 @@ impl Queues {
         let mut answers = 0;
         while !self.world.is_over() {
             let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
-            // Why a connection ends is no matter: the next one goes on where it was.
+            // Ignore the cause of the error: the next connection continues from the same state.
             let ended = match publishes {
                 true => self.publish(queue, address, &mut random, &mut answers).await,
                 false => self.read(queue, address, &mut random, &mut answers).await,
@@ -111,7 +112,7 @@ impl Queues {
         answers
     }
 
-    /// What has no answer is not sent again: it may be stored or not.
+    /// Publishes over one connection. Unconfirmed messages are not resent, so they may or may not be stored.
     async fn publish(
         &self,
         queue: usize,
@@ -122,7 +123,7 @@ impl Queues {
         let mut client = within(PATIENCE, connect(address)).await?;
         within(PATIENCE, client.confirm()).await?;
         let (first, count) = (self.known(queue).last + 1, random.within(20..400));
-        // By tag: whether it is still without an answer.
+        // Delivery tags that await a confirm.
         let mut open: BTreeSet<u64> = BTreeSet::new();
         let mut sent = 0;
         while sent < count && !self.world.is_over() || !open.is_empty() {
@@ -168,7 +169,7 @@ impl Queues {
         answers: &mut u64,
     ) -> Result<()> {
         let mut reader = within(PATIENCE, self.reader(queue, address)).await?;
-        // One reader stays for as long as it can: what an earlier leader has sent finds it still there.
+        // One reader keeps its connection as long as possible, so that it receives any late deliveries from a former leader.
         let rounds = if queue == STEADY {
             u64::MAX
         } else {
@@ -196,7 +197,7 @@ impl Queues {
         })
     }
 
-    /// Takes some messages by one transaction; how many.
+    /// Receives up to `max` messages and acknowledges them in one transaction. Returns their count.
     async fn take(&self, reader: &mut Reader, most: u64) -> Result<u64> {
         while (reader.taken.len() as u64) < most && !reader.client.is_silent(SILENCE).await? {
             self.note(reader).await?;
@@ -207,7 +208,7 @@ impl Queues {
         reader.client.ack(reader.last_tag, true).await?;
         within(PATIENCE, reader.client.commit()).await?;
         let done = std::mem::take(&mut reader.taken);
-        // What came before the answer was sent before it.
+        // Deliveries that arrived before Commit-Ok may predate the commit, so record them first.
         for _ in 0..reader.client.waiting() {
             self.note(reader).await?;
         }
@@ -226,7 +227,7 @@ impl Queues {
         Ok(())
     }
 
-    /// Takes what is left, and compares it with what was confirmed.
+    /// Drains the queues, and compares the received messages with the confirmed ones.
     pub async fn check(&self) {
         for queue in 0..self.known.len() {
             let deadline = Instant::now() + DRAIN;
@@ -271,7 +272,7 @@ impl Queues {
         }
     }
 
-    /// Messages that were confirmed.
+    /// Returns the number of confirmed messages.
     pub fn count(&self) -> u64 {
         let all = 0..self.known.len();
         all.map(|queue| self.known(queue).confirmed.len() as u64).sum()
@@ -281,15 +282,15 @@ impl Queues {
 struct Reader {
     queue: usize,
     client: Client,
-    /// What it has and did not acknowledge.
+    /// Messages received but not yet acknowledged.
     taken: Vec<u64>,
     last_tag: u64,
 }
 
 impl Known {
-    /// A message came. Returns its number.
+    /// Records a delivery, and returns its message number.
     pub fn note(&mut self, queue: usize, (body, is_again): (&str, bool), findings: &Findings) -> Result<u64> {
-        // What is no number was never sent: as good as another one.
+        // A non-numeric body becomes 0, which is reported as never sent.
         let number = body.parse().unwrap_or(0);
         findings.check((1..=self.last).contains(&number), Wrong::Invented, || {
             format!("queue {queue}: {body:?}")
@@ -310,7 +311,7 @@ impl Known {
             format!("queue {queue}: {missing:?} was confirmed and never came")
         });
         for numbers in &self.first {
-            // The others may have been stored late.
+            // Check the order of confirmed messages only: unconfirmed ones may have been stored late.
             let confirmed: Vec<u64> = numbers
                 .iter()
                 .filter(|number| self.confirmed.contains(number))
@@ -339,7 +340,7 @@ mod tests {
         };
         for (known, expected) in [
             (known(&[1, 2, 4], &[1, 2, 4]), vec![]),
-            // Nobody knows of the third.
+            // Message 3 was not confirmed, so its position does not matter.
             (known(&[1, 2, 3, 4], &[1, 3, 2, 4]), vec![]),
             (known(&[1, 4], &[1, 4]), vec![Wrong::Lost]),
             (known(&[1, 2, 4], &[2, 1, 4]), vec![Wrong::Disorder]),

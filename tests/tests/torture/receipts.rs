@@ -1,5 +1,6 @@
-//! STOMP: a queue with a sender and a reader, who work by transactions and go from node to node. What has its receipt comes, in order,
-//! what was aborted never does, and what was acknowledged with a receipt never comes again.
+//! STOMP workload: a queue with one sender and one reader, which use transactions and move between nodes. Messages with a
+//! receipt must arrive in order, aborted ones must never arrive, and a message whose ACK got a receipt must never be
+//! redelivered.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -16,10 +17,10 @@ use crate::queues::{DRAIN, Known, PATIENCE};
 use crate::world::{World, Wrong};
 
 const QUEUE: &str = "/queue/receipts";
-/// What the queue is called in findings.
+/// The queue's number in findings.
 const NUMBER: usize = 61613;
 const WITHIN: (&str, &str) = ("transaction", "t");
-/// Messages of a transaction, and transactions of a connection.
+/// Messages per transaction.
 const MESSAGES: u64 = 3;
 const ROUNDS: u64 = 30;
 const PAUSE: Duration = Duration::from_millis(30);
@@ -53,7 +54,7 @@ impl Receipts {
         Ok(Self { shared, clients })
     }
 
-    /// Takes what is left. Returns how many messages had a receipt.
+    /// Drains the queue and checks the history. Returns the number of messages with a receipt.
     pub fn check(self) -> Result<u64> {
         for client in self.clients {
             client
@@ -92,7 +93,7 @@ impl Shared {
 
     fn roam(&self, is_done: impl Fn() -> bool + Sync, work: fn(&Self, &mut Client) -> Result<()>) {
         for node in self.nodes.iter().cycle().take_while(|_| !is_done()) {
-            // Why a connection ends is no matter: the next one goes on where it was.
+            // Ignore the cause of the error: the next connection continues from the same state.
             let ended =
                 Client::connect_within(*node, PATIENCE).and_then(|mut client| work(self, &mut client));
             if ended.is_err() && !self.world.is_over() {
@@ -134,7 +135,7 @@ impl Shared {
                 done.insert(number);
             }
             client.ask("COMMIT", &[WITHIN], "")?;
-            // What came before the receipt was sent before it.
+            // Deliveries that arrived before the receipt may predate the commit, so record them first.
             while client.waiting() > 0 {
                 taken.push(self.take(client)?);
             }
@@ -143,7 +144,7 @@ impl Shared {
         Ok(())
     }
 
-    /// The number of the next message, and what acknowledges it.
+    /// Receives a message, and returns its number and ack ID.
     fn take(&self, client: &mut Client) -> Result<(u64, String)> {
         let message = client.message()?;
         let is_again = message.header("redelivered") == "true";

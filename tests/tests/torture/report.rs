@@ -1,4 +1,4 @@
-//! The table of a run.
+//! The report of a run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use crate::nemesis::{FAULTS, Fault, Tally};
 use crate::timeline::Timeline;
 use crate::world::{ALL_WRONGS, Findings};
 
-/// What was tried, what was acknowledged, and what was wrong.
+/// A run's injected faults, acknowledged operations and findings.
 pub struct Report {
     pub seed: u64,
     pub nodes: usize,

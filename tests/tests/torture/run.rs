@@ -1,4 +1,4 @@
-//! One run: a cluster, its clients, and what goes wrong.
+//! One torture run: starts a cluster and its workloads, injects faults, and checks the results.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,11 +26,11 @@ use crate::transactions::Transactions;
 use crate::work::Work;
 use crate::world::{World, Wrong, login, within};
 
-/// How long the clients may take to end. Each answer has a limit of its own, but a client may wait for many of them.
+/// Timeout for the clients to finish. Each response has its own timeout, but a client may wait for many.
 const END: Duration = Duration::from_secs(120);
 const START: Duration = Duration::from_secs(60);
 
-/// One cluster under load at a time: another would slow it down.
+/// Allows one cluster under load at a time, because concurrent runs would slow each other down.
 pub static ALONE: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone, Debug)]
@@ -38,12 +38,12 @@ pub struct Plan {
     pub seed: u64,
     pub time: Duration,
     pub options: Options,
-    /// Once the streams are there, disks say that they have synced, and have not.
+    /// Once the streams exist, disks report fsyncs as successful without syncing.
     pub disks_lie: bool,
     pub faults: Vec<Fault>,
 }
 
-/// Runs it, and returns what came of it.
+/// Executes `plan` and returns the report. Saves the nodes' logs on failure.
 pub async fn run(plan: &Plan) -> Result<Report> {
     let alone = ALONE.lock().await;
     let world = World::new();
@@ -85,7 +85,7 @@ async fn torture(
     let queues = Queues::begin(addresses("amqp").into(), world)
         .await
         .context("no queues of AMQP")?;
-    // Where disks lie, these would wait for minutes for what is gone.
+    // With fake fsyncs, these workloads would wait minutes for lost data.
     let is_honest = !plan.disks_lie;
     let transactions = is_honest
         .then(|| Transactions::begin(&addresses("kafka")))
@@ -109,7 +109,7 @@ async fn torture(
     }
     world.end();
     let end_ms = world.now_ms();
-    // Waiting in vain for what lying disks have lost holds up no other run.
+    // With fake fsyncs, release the lock early, so that waiting for lost data does not block other runs.
     let _alone = is_honest.then_some(alone);
     let producers = clients.end(world).await?;
     nemesis.await_recovery().await.context("at the end")?;
@@ -150,7 +150,7 @@ async fn torture(
     })
 }
 
-/// Waits until the cluster takes streams, and makes those of the run.
+/// Creates the run's streams, retrying until the cluster is ready.
 pub async fn prepare(nodes: &Nodes) -> Result<()> {
     let deadline = Instant::now() + START;
     let replicas = nodes.len().min(5);
@@ -175,7 +175,7 @@ pub async fn prepare(nodes: &Nodes) -> Result<()> {
 
 struct Clients {
     producers: JoinSet<Producer>,
-    /// What each was, and how often it was answered.
+    /// Each task yields its client's name and number of responses.
     others: JoinSet<(String, u64)>,
     bucket: Bucket,
     work: Work,
@@ -220,7 +220,7 @@ impl Clients {
         }
     }
 
-    /// Waits until all have heard of what they sent.
+    /// Waits for all clients to finish, and returns the producers.
     async fn end(&mut self, world: &World) -> Result<Vec<Producer>> {
         let all = async {
             let (mut producers, mut others) = (Vec::new(), Vec::new());
@@ -233,13 +233,13 @@ impl Clients {
             Ok((producers, others))
         };
         let (producers, mut answered) = within(END, all).await.context("a client does not end")?;
-        // Those that do not wait for answers may get none on a slow machine.
+        // Skip pulse producers: with their short timeout, they may get no response on a slow machine.
         let waiting = producers.iter().filter(|producer| producer.kind != Kind::Pulse);
         answered.extend(waiting.map(|producer| {
             let count = producer.acknowledged().count() as u64;
             (format!("producer {}", producer.id), count)
         }));
-        // Who was never answered has checked nothing.
+        // A client that never got a response has checked nothing.
         for (who, count) in answered {
             let what = || format!("{who} was never answered");
             world.findings.check(count > 0, Wrong::Stuck, what);

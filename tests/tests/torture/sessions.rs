@@ -1,6 +1,6 @@
-//! MQTT: sessions that outlive their connections, whose clients go from node to node. What was acknowledged reaches each session,
-//! in order, and with QoS 2 once; and who subscribes sees what is retained. The members of a shared subscription together
-//! get every message, and those with QoS 2 once.
+//! MQTT workload: persistent sessions whose clients move between nodes. Acknowledged messages must reach each session in order
+//! (exactly once at QoS 2), and new subscribers must see retained values. The members of a shared subscription must together
+//! receive every message (exactly once at QoS 2).
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -15,32 +15,32 @@ use parking_lot::Mutex;
 
 use crate::world::{Findings, World, Wrong, within};
 
-/// Publishers with QoS 1, and as many with QoS 2.
+/// Number of publishers for each of QoS 1 and QoS 2.
 const PUBLISHERS: u64 = 2;
 const SUBSCRIBERS: u64 = 2;
 /// The sessions that share a subscription.
 const MEMBERS: Range<u64> = SUBSCRIBERS..SUBSCRIBERS + 2;
 /// Messages that a publisher pipelines.
 const WINDOW: u64 = 4;
-/// How long an answer may take: the broker waits for a new leader for some seconds.
+/// Timeout for a response. The broker may wait several seconds for a new leader.
 pub const PATIENCE: Duration = Duration::from_secs(15);
-/// How long it may take until a session has all.
+/// Timeout for draining the sessions.
 const DRAIN: Duration = Duration::from_secs(60);
 const END: &str = "end";
-/// Each so many messages one is retained, and looked at through another node.
+/// After this many messages, a publisher sets a retained value and reads it back through a random node.
 const RETAINED: u64 = 20;
 
-/// Packets of MQTT that acknowledge.
+/// MQTT acknowledgement packet types.
 pub const PUBACK: u8 = 4;
 pub const PUBREC: u8 = 5;
 pub const PUBREL: u8 = 6;
 pub const PUBCOMP: u8 = 7;
 
-/// What one session got of each publisher, in order, and how often something came again.
+/// The message numbers that one session received from each publisher, in arrival order and including duplicates.
 #[derive(Debug, Default)]
 struct Got {
     numbers: BTreeMap<u64, Vec<u64>>,
-    /// Packet ids of QoS 2 that the broker has not released.
+    /// QoS 2 packet IDs for which the broker has not yet sent PUBREL.
     received: HashSet<u16>,
     has_ended: bool,
 }
@@ -49,15 +49,16 @@ struct Got {
 pub struct Sessions {
     nodes: Arc<[SocketAddr]>,
     world: Arc<World>,
-    /// The broker may refuse messages. One that is then published again follows those that were pipelined behind it.
+    /// Whether the broker may refuse messages. This disables pipelining, because a resent message would follow the ones
+    /// pipelined after it.
     may_refuse: bool,
-    /// By publisher: the last number that was acknowledged; all before it were, too.
+    /// Each publisher's last acknowledged number; all earlier ones were acknowledged too.
     sent: Arc<Mutex<BTreeMap<u64, u64>>>,
     got: Arc<Mutex<BTreeMap<u64, Got>>>,
 }
 
 impl Sessions {
-    /// Makes the sessions: what is published from now on is theirs.
+    /// Creates the sessions and their subscriptions, so that they receive everything published afterwards.
     pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<World>, may_refuse: bool) -> Result<Sessions> {
         let sessions = Sessions {
             nodes,
@@ -79,7 +80,7 @@ impl Sessions {
         Ok(sessions)
     }
 
-    /// All clients, which work until the run is over: each says how often it was answered.
+    /// Returns each client's name and future. A future runs until the run ends, and yields the client's number of responses.
     pub fn clients(&self, random: &mut Random) -> Vec<(String, impl Future<Output = u64> + Send + use<>)> {
         let mut clients = Vec::new();
         for id in 0..2 * PUBLISHERS {
@@ -101,7 +102,7 @@ impl Sessions {
         let mut answers = 0;
         while !self.world.is_over() {
             let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
-            // Why a connection ends is no matter: the next one goes on where it was.
+            // Ignore the cause of the error: the next connection continues from the same state.
             let ended = match is_publisher {
                 true => {
                     self.publish(&mut publisher, address, &mut random, &mut answers)
@@ -143,7 +144,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Whoever subscribes after the PUBACK sees it, or a newer one, through any node.
+    /// Publishes a retained value, and checks that after the PUBACK a new subscriber on any node sees it or a newer one.
     async fn retain(&self, of: &Publisher, wire: &mut Wire, random: &mut Random) -> Result<()> {
         let (topic, number) = (format!("r/{}", of.id), of.number);
         let message = Publish::new(&topic, number.to_string()).qos(1).retained();
@@ -153,7 +154,7 @@ impl Sessions {
         let seen = async {
             let mut reader = Login::v5(&format!("r{}", of.id)).connect(address).await?;
             reader.subscribe(&topic, 0).await?;
-            // It comes before the answer to a ping, or not at all.
+            // The retained message arrives before PINGRESP or not at all.
             reader.round_trip().await
         };
         let Ok(seen) = within(PATIENCE, seen).await else {
@@ -182,7 +183,7 @@ impl Sessions {
             }
             let packet = within(PATIENCE, wire.packet()).await?;
             *answers += 1;
-            // Some acknowledgements never go out.
+            // Occasionally disconnect without sending the acknowledgement.
             let is_silent = random.within(0..50) == 0;
             self.handle(id, &mut wire, packet, is_silent).await?;
             if is_silent {
@@ -232,7 +233,7 @@ impl Sessions {
         }
     }
 
-    /// Takes what is left, and compares it with what was acknowledged.
+    /// Drains the sessions, and compares the received messages with the acknowledged ones.
     pub async fn check(&self) {
         let deadline = Instant::now() + DRAIN;
         for id in 0..SUBSCRIBERS {
@@ -259,7 +260,7 @@ impl Sessions {
         check(&sent, &shared, MEMBERS.start, &self.world.findings);
     }
 
-    /// What the members got together. It is sorted, because a shared subscription has no order.
+    /// Returns the merged messages of all members. They are sorted, because a shared subscription has no order.
     fn shared(&self) -> BTreeMap<u64, Vec<u64>> {
         let mut shared: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for (of, numbers) in self.got.lock().range(MEMBERS).flat_map(|(_, got)| &got.numbers) {
@@ -313,7 +314,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Messages that were acknowledged.
+    /// Returns the number of acknowledged messages.
     pub fn count(&self) -> u64 {
         self.sent.lock().values().sum()
     }
@@ -323,18 +324,18 @@ fn login(kind: &str, id: u64) -> Login {
     Login::v5(&format!("{kind}{id}")).keeping()
 }
 
-/// Publishes numbers from 1 on, a window at a time, and sends again what was not answered.
+/// Publishes consecutive numbers from 1, one window at a time, and resends unacknowledged messages.
 #[derive(Default)]
 pub struct Publisher {
     topic: String,
     id: u64,
     qos: u8,
     window: u64,
-    /// The last that was acknowledged.
+    /// The last acknowledged number.
     pub number: u64,
-    /// The window was sent before, by another connection.
+    /// Whether an earlier connection already sent the current window.
     is_sent: bool,
-    /// How many of the window have their PUBACK or PUBREC.
+    /// Number of messages in the window that got their PUBACK or PUBREC.
     received: u64,
 }
 
@@ -387,7 +388,8 @@ impl Publisher {
     }
 }
 
-/// `sent`: the last number of each publisher; `got`: what a session got of each.
+/// Checks a session for loss, duplicates and reordering. `sent` has each publisher's last number, and `got` the numbers received
+/// from each.
 pub fn check(sent: &BTreeMap<u64, u64>, got: &BTreeMap<u64, Vec<u64>>, session: u64, findings: &Findings) {
     for (of, last) in sent {
         let numbers = got.get(of).map(Vec::as_slice).unwrap_or_default();

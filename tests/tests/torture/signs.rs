@@ -1,4 +1,4 @@
-//! What a fault looks like from outside: who is gone, who stands still, and which links carry nothing.
+//! Externally observable symptoms of a fault: dead nodes, paused nodes and cut links.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -11,18 +11,18 @@ use crate::nemesis::Fault;
 use crate::net::{Network, pairs};
 use crate::nodes::Nodes;
 
-/// How long a packet may take that is not lost.
+/// Timeout for a packet on a working link.
 const ARRIVAL: Duration = Duration::from_secs(10);
-/// Stands in packets that come from no node.
+/// Sender ID in packets that come from the test process rather than from a node.
 const OUTSIDE: u8 = 0xFF;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Signs {
-    /// Nodes whose port refuses.
+    /// Nodes whose port refuses connections.
     pub gone: BTreeSet<usize>,
-    /// Nodes whose process is stopped.
+    /// Nodes whose process is paused by SIGSTOP.
     pub still: BTreeSet<usize>,
-    /// Nothing arrives that the first node sends to the second.
+    /// Directed links `(from, to)` that drop all packets.
     pub cut: BTreeSet<(usize, usize)>,
 }
 
@@ -48,7 +48,7 @@ impl Signs {
         }
     }
 
-    /// Those of a fault that has struck n0 of three nodes.
+    /// Returns the symptoms of `fault` when it targets n0 of three nodes.
     fn of(fault: Fault) -> Signs {
         match fault {
             Fault::KillOne | Fault::KillLeader | Fault::PowerOne | Fault::SmallDisks => Signs::gone([0]),
@@ -66,7 +66,7 @@ impl Signs {
         }
     }
 
-    /// Those of a fault that has struck this one of three nodes.
+    /// Returns the symptoms of `fault` when it targets `victim` of three nodes.
     pub fn expected(fault: Fault, victim: usize) -> Signs {
         let (signs, node) = (Signs::of(fault), |number: usize| (number + victim) % 3);
         let links = signs.cut.into_iter();
@@ -78,9 +78,9 @@ impl Signs {
     }
 }
 
-/// Sees signs.
+/// Observes a cluster's symptoms.
 pub struct Eyes {
-    /// A socket in each node's network, and where it is.
+    /// A socket in each node's network namespace, with its address.
     sockets: Vec<(UdpSocket, SocketAddr)>,
     outside: UdpSocket,
 }
@@ -124,7 +124,7 @@ impl Eyes {
             self.sockets[from].0.send_to(&[from as u8], self.sockets[to].1)?;
         }
         for (to, (socket, address)) in self.sockets.iter().enumerate() {
-            // When this one is there, no other is on its way.
+            // End marker: once it arrives, no probe packet is still in flight.
             self.outside.send_to(&[OUTSIDE], address)?;
             let mut from = [0];
             loop {

@@ -1,4 +1,5 @@
-//! Copies of the consumer's stream: a mirror, and a stream that sources it through a work queue. Both must equal the original.
+//! Copies of the consumer workload's stream: a mirror, and a stream that sources it through a work queue. Both must equal the
+//! original.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,7 @@ pub async fn create(api: &mut Api, replicas: usize) -> Result<()> {
     Ok(())
 }
 
-/// Gives up silently: [`check`] reports what is missing.
+/// Waits until `copy` reaches sequence `last`. A timeout is ignored, because [`check`] reports the missing messages.
 pub async fn await_copy(nodes: &Nodes, copy: &str, last: u64) {
     let begun = Instant::now();
     while begun.elapsed() < CATCH_UP {

@@ -1,4 +1,4 @@
-//! A run as an SVG picture: one row per kind of fault, and one per client of the crossings.
+//! Renders a run as an SVG timeline: one row per kind of fault, and one per client of the cross-protocol workload.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Formatter};
@@ -8,7 +8,7 @@ use crate::nemesis::Fault;
 const LABEL_WIDTH: u64 = 230;
 const PLOT_WIDTH: u64 = 1200;
 const ROW_HEIGHT: usize = 18;
-/// A longer time without events shows as a gap.
+/// A longer interval without events is drawn as a gap.
 const GAP_MS: u64 = 500;
 
 const FAULT: &str = "#444";
@@ -27,7 +27,7 @@ pub struct Strike {
 pub struct Lane {
     pub name: String,
     pub events_ms: Vec<u64>,
-    /// When messages that never arrived were acknowledged.
+    /// Acknowledgement times of the messages that never arrived.
     pub lost_ms: Vec<u64>,
 }
 

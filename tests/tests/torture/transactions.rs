@@ -1,5 +1,5 @@
-//! Kafka: transactions over three partitions and a group's offsets, an idempotent producer, and a reader of what is committed. The
-//! client is librdkafka, in `clients/python/kafka_load.py`, which prints what it is told.
+//! Kafka workload: transactions over three partitions and a group's offsets, an idempotent producer, and a `read_committed`
+//! consumer. The client is librdkafka, in `clients/python/kafka_load.py`, which prints the results of its operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
@@ -13,7 +13,7 @@ use mainstem_tests::kafka::bootstrap;
 
 use crate::world::{Findings, Wrong};
 
-/// The partition of the idempotent producer. Transactions write to those before it.
+/// The partition of the idempotent producer. Transactions write to the lower partitions.
 const PLAIN: u64 = 3;
 
 pub struct Transactions {
@@ -35,7 +35,8 @@ impl Transactions {
         Ok(Self { client, said })
     }
 
-    /// Has the client end and read what is kept. Returns how many transactions were committed.
+    /// Closes the client's stdin, which makes it stop and read back all partitions, then checks its output. Returns the number
+    /// of committed transactions.
     pub fn check(mut self, findings: &Findings) -> Result<u64> {
         let status = self.client.wait()?;
         if !status.success() {
@@ -49,20 +50,20 @@ impl Transactions {
     }
 }
 
-/// The numbers at partitions and offsets.
+/// Record numbers by partition and offset.
 type Log = BTreeMap<(u64, u64), u64>;
 
 #[derive(Default)]
 struct History {
     stored: Log,
-    /// Partitions and numbers of what was stored at an offset that the client was not told.
+    /// Partition and number of each record that was stored at an offset unknown to the client.
     placed: BTreeSet<(u64, u64)>,
     read: Log,
     kept: Log,
-    /// Transactions that were to be committed, with their writers; and those that were answered.
+    /// The writer of each transaction whose commit was attempted. `committed` has those whose commit was confirmed.
     commits: BTreeMap<u64, u64>,
     committed: BTreeSet<u64>,
-    /// What each writer knows its group's offset to be at least, and all that were told.
+    /// The lower bound on each writer's group offset. `offsets` has all offsets that the broker reported.
     floors: BTreeMap<u64, u64>,
     offsets: BTreeSet<u64>,
 }
@@ -178,7 +179,7 @@ impl History {
                 number,
             );
         }
-        // Transactions are whole or not there, as seen above; a plain number has its own offset.
+        // The atomicity of transactions was checked above. A non-transactional record's offset equals its number.
         for (_, number) in self.placed.range((PLAIN, 0)..) {
             check(
                 self.kept.get(&(PLAIN, *number)) == Some(number),

@@ -1,4 +1,4 @@
-//! A consumer whose clients, at different nodes, acknowledge and wait for the confirmation.
+//! Consumer workload: clients on different nodes pull from one durable consumer, acknowledge, and wait for the confirmation.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const SUBJECT: &str = "jobs.a";
 const NAME: &str = "worker";
 const SECOND_NS: u64 = 1_000_000_000;
 const PATIENCE: Duration = Duration::from_secs(8);
-/// How long taking all that is left may take.
+/// Timeout for draining the consumer.
 const DRAIN: Duration = Duration::from_secs(90);
 
 /// A message of the stream.
@@ -66,18 +66,18 @@ impl Work {
         self.acks.lock()
     }
 
-    /// The last sequence that a publisher was told.
+    /// Returns the highest sequence acknowledged to a publisher.
     pub fn last(&self) -> Option<u64> {
         self.acks().last()
     }
 
-    /// Confirmed acknowledgements, and messages that were delivered again.
+    /// Returns the numbers of confirmed acknowledgements and of redeliveries.
     pub fn counts(&self) -> (u64, u64) {
         let acks = self.acks();
         (acks.count(), acks.redelivered)
     }
 
-    /// Gives the consumer something to do. Returns how often it was answered.
+    /// Publishes jobs until the run ends. Returns the number of acknowledged publishes.
     pub async fn feed(self, address: SocketAddr, mut random: Random) -> u64 {
         let mut answers = 0;
         while !self.world.is_over() {
@@ -96,7 +96,7 @@ impl Work {
     async fn publish(&self, api: &mut Api, random: &mut Random) -> Result<()> {
         let body = random.number();
         let answer = within(PATIENCE, api.put(SUBJECT, &[], body.to_string())).await?;
-        // What is refused has a sequence too: 0.
+        // Check for an error first, because a refusal also has a sequence (0).
         ensure!(answer["error"].is_null(), "{answer}");
         let sequence = answer["seq"].as_u64().with_context(|| answer.to_string())?;
         self.acks().store(sequence, body);
@@ -104,7 +104,7 @@ impl Work {
         Ok(())
     }
 
-    /// One client, at one node, until the run is over. Returns how often it was answered.
+    /// Runs one consumer client against one node until the run ends. Returns the number of successful rounds.
     pub async fn run(self, address: SocketAddr, mut random: Random) -> u64 {
         let mut answers = 0;
         while !self.world.is_over() {
@@ -146,7 +146,7 @@ impl Work {
         Ok(())
     }
 
-    /// Without waiting for a confirmation.
+    /// Acknowledges a message without waiting for confirmation.
     async fn acknowledge(&self, api: &mut Api, sequence: u64, message: &Message) -> Result<()> {
         self.acks().acknowledge(sequence);
         api.send(&message.reply, b"+ACK").await
@@ -160,7 +160,7 @@ impl Work {
 
     fn note(&self, begun: Moment, message: &Message) -> Result<u64> {
         let (sequence, deliveries) = (message.delivery(3)?, message.deliveries()?);
-        // What is no number was never sent: as good as another one.
+        // A non-numeric body becomes 0, which does not match any published body.
         let body = message.text().parse().unwrap_or(0);
         self.acks().deliver(begun, sequence, deliveries, body);
         Ok(sequence)
@@ -176,7 +176,7 @@ impl Work {
         Ok(info)
     }
 
-    /// Takes and acknowledges all that is left of a stream that ends at `last`.
+    /// Consumes and acknowledges the remaining messages up to sequence `last`, then runs the final checks.
     pub async fn drain(&self, address: SocketAddr, last: u64) -> Result<()> {
         let deadline = Instant::now() + DRAIN;
         loop {

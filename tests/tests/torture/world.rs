@@ -1,4 +1,4 @@
-//! What all clients of a run share: its end, its clock, what was wrong, and when something was acknowledged last.
+//! State shared by all clients of a run: the stop flag, the clock, the findings, and the time of the last acknowledgement.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -10,34 +10,34 @@ use anyhow::{Context, Result};
 use mainstem_tests::jetstream::Api;
 use parking_lot::{Mutex, MutexGuard};
 
-/// How long a node may take to accept a client. One that is paused accepts none.
+/// Timeout for connecting to a node. A paused node never completes the handshake.
 const LOGIN: Duration = Duration::from_secs(3);
 
-/// How long a client waits before it connects again.
+/// Delay before a client reconnects.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Findings at most that are kept in words: more would say nothing new.
+/// Maximum number of findings whose description is kept; more would add no information.
 const MANY: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wrong {
-    /// Acknowledged, and gone; or other bytes are in its place.
+    /// An acknowledged message is missing, or was replaced by different content.
     Lost,
-    /// There more than once, or delivered after its acknowledgement was confirmed.
+    /// A message is stored more than once, or was delivered after its acknowledgement was confirmed.
     Twice,
-    /// Not in the order in which it was sent.
+    /// Messages are not in the order in which they were sent.
     Disorder,
-    /// Refused, and there.
+    /// A refused operation took effect.
     TookEffect,
-    /// There, and nobody sent it.
+    /// A message exists that no client sent.
     Invented,
-    /// Nodes have different messages at one sequence.
+    /// Nodes have different messages at the same sequence.
     Diverged,
-    /// A read does not show what was acknowledged, or read, before it began.
+    /// A read misses a value that was acknowledged or read before it began.
     Stale,
-    /// A position went back.
+    /// A revision, offset or ack floor decreased.
     Backwards,
-    /// Nothing is wrong with the cluster any more, and it does not work.
+    /// The cluster does not work although all faults are healed.
     Stuck,
     /// A connected consumer receives nothing, although messages for it are acknowledged.
     Stalled,
@@ -56,7 +56,7 @@ pub const ALL_WRONGS: [(Wrong, &str); 10] = [
     (Wrong::Stalled, "stalled while connected"),
 ];
 
-/// What was wrong, collected from all who look.
+/// The violations found by all clients and checkers.
 #[derive(Clone, Debug, Default)]
 pub struct Findings(Arc<Mutex<Vec<(Wrong, String)>>>);
 
@@ -74,7 +74,7 @@ impl Findings {
         all.push((wrong, if is_new { what } else { String::new() }));
     }
 
-    /// Adds it if the condition does not hold.
+    /// Records a violation unless `holds` is true.
     pub fn check(&self, holds: bool, wrong: Wrong, what: impl FnOnce() -> String) {
         if !holds {
             self.add(wrong, what());
@@ -98,7 +98,7 @@ impl Findings {
         self.all().first().cloned()
     }
 
-    /// Those that were kept with a description.
+    /// Returns the findings whose description was kept.
     pub fn described(&self) -> Vec<(Wrong, String)> {
         self.all().iter().take(MANY).cloned().collect()
     }
@@ -108,7 +108,7 @@ impl Findings {
     }
 }
 
-/// When something was acknowledged last, and the longest time without.
+/// Tracks the longest interval between acknowledgements.
 #[derive(Debug, Default)]
 pub struct Gap {
     last_ms: AtomicU64,
@@ -122,7 +122,7 @@ impl Gap {
         self.longest_ms.fetch_max(gap, Ordering::Relaxed);
     }
 
-    /// The longest gap since the last call, with the one that goes on.
+    /// Returns the longest gap since the last call, including the ongoing one.
     fn take(&self, now_ms: u64) -> u64 {
         let open = now_ms.saturating_sub(self.last_ms.load(Ordering::Relaxed));
         self.longest_ms.swap(0, Ordering::Relaxed).max(open)
@@ -155,7 +155,7 @@ impl World {
         self.over.load(Ordering::Acquire)
     }
 
-    /// The cluster does not come back: more faults would show nothing.
+    /// Whether the cluster has failed to recover, which makes further faults pointless.
     pub fn is_stuck(&self) -> bool {
         self.findings.of(Wrong::Stuck) > 0
     }
@@ -164,17 +164,17 @@ impl World {
         self.begun.elapsed().as_millis() as u64
     }
 
-    /// A publish was acknowledged.
+    /// Records that a publish was acknowledged.
     pub fn acknowledged(&self) {
         self.gap.acknowledged(self.now_ms());
     }
 
-    /// The longest time without an acknowledgement since the last call.
+    /// Returns the longest time without an acknowledgement since the last call.
     pub fn take_gap_ms(&self) -> u64 {
         self.gap.take(self.now_ms())
     }
 
-    /// Before a client connects again.
+    /// Sleeps for the reconnect delay.
     pub async fn pause(&self) {
         tokio::time::sleep(PAUSE).await;
     }

@@ -1,4 +1,4 @@
-//! Malformed Kafka batches that an older release accepted stop no reader.
+//! Malformed Kafka batches that an older release accepted do not block readers.
 
 use std::io::Write as _;
 

@@ -1,4 +1,4 @@
-//! Nothing of format 6 is written while an older node remains, and the features that need it lose no message meanwhile.
+//! Format 6 is not written while an older node remains, and the features that need it lose no messages meanwhile.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;

@@ -1,4 +1,4 @@
-//! A stream, its consumers and a bucket that are there all the time: after each step they stand where they were left.
+//! A stream, its consumers and a bucket that exist throughout the upgrade. Their state must be unchanged after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,24 +13,24 @@ use serde_json::{Value, json};
 pub const STREAM: &str = "KEPT";
 const BUCKET: &str = "settings";
 pub const BUCKET_STREAM: &str = "KV_settings";
-/// Takes and acknowledges everything.
+/// The consumer that acknowledges every message.
 const DONE: &str = "done";
-/// Took some messages at the start, and acknowledges them at the end.
+/// The consumer that fetches some messages at the start, and acknowledges them only at the end.
 const HELD: &str = "held";
 const HELD_COUNT: u64 = 3;
-/// Published each time, half of which is taken through the same node and half through the next.
+/// Messages published per round. Half are consumed through the same node, and half through the next.
 const BATCH: u64 = 4;
-/// Pulls of a second until everything must have been taken.
+/// Maximum number of one-second pulls to consume a batch.
 const TRIES: usize = 60;
 const SECOND_NS: u64 = 1_000_000_000;
 
 #[derive(Debug)]
 pub struct Kept {
     published: u64,
-    /// What was confirmed by [`DONE`], and its floor.
+    /// Sequences whose acknowledgement on [`ACKING_CONSUMER`] was confirmed.
     confirmed: BTreeSet<u64>,
     floor: u64,
-    /// Where what [`HELD`] took is acknowledged.
+    /// Ack subjects of the messages that [`HOLDING_CONSUMER`] fetched.
     held: Vec<String>,
     values: BTreeMap<String, String>,
 }
@@ -72,7 +72,7 @@ impl Kept {
         Ok(kept)
     }
 
-    /// Publishes through a node, takes through it and the next one, and writes to the bucket.
+    /// Publishes through `node`, consumes through it and the next node, and writes to the bucket.
     pub async fn go_on(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
         self.publish(cluster, node).await?;
         let next = (node + 1) % cluster.len();
@@ -98,7 +98,7 @@ impl Kept {
         Ok(())
     }
 
-    /// Takes and acknowledges, until everything up to a sequence is.
+    /// Consumes and acknowledges messages until the ack floor reaches `up_to`.
     async fn take(&mut self, cluster: &Cluster, node: usize, up_to: u64) -> Result<()> {
         for _ in 0..TRIES {
             let done = consumer(cluster, node, DONE).await?;
@@ -127,7 +127,7 @@ impl Kept {
             let in_order = message.deliveries()? > 1 || self.confirmed.range(sequence..).next().is_none();
             ensure!(in_order, "{sequence} came late");
             ensure!(message.text() == sequence.to_string(), "{message:?}");
-            // What is not acknowledged comes again. What is not confirmed may be acknowledged, or not.
+            // An unconfirmed ack may or may not have taken effect. If it did not, the message is redelivered.
             let answer = api.request(&message.reply, &[], b"+ACK").await;
             if answer.is_ok_and(|answer| answer.status().is_none()) {
                 self.confirmed.insert(sequence);
@@ -147,7 +147,7 @@ impl Kept {
         Ok(())
     }
 
-    /// Every node says what was left.
+    /// Checks that every node reports the expected state.
     pub async fn must_stand(&self, cluster: &Cluster) -> Result<()> {
         for node in 0..cluster.len() {
             let standing = self.stands(cluster, node).await;
@@ -182,7 +182,7 @@ impl Kept {
         Ok(())
     }
 
-    /// What was held all the time is acknowledged.
+    /// Acknowledges the messages that were held throughout the upgrade.
     pub async fn finish(self, cluster: &Cluster) -> Result<()> {
         self.must_stand(cluster).await?;
         let mut api = Api::open(cluster.node(0)).await?;

@@ -1,4 +1,4 @@
-//! Who leads, and who has everything.
+//! Helpers for transferring leadership and waiting for replicas to catch up.
 
 use anyhow::{Context as _, Result};
 use async_nats::ConnectOptions;
@@ -7,7 +7,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
 use serde_json::{Value, json};
 
-/// Returns when a node leads the group of a stream.
+/// Transfers leadership of a stream's group to `node`, and waits for it.
 pub async fn hand_over(cluster: &Cluster, stream: &str, node: usize) -> Result<()> {
     let name = format!("n{node}");
     let placement = json!({"placement": {"preferred": name}});
@@ -24,7 +24,7 @@ pub async fn hand_over(cluster: &Cluster, stream: &str, node: usize) -> Result<(
     .await
 }
 
-/// Returns when a node leads the group of names.
+/// Transfers leadership of the metadata group to `node`, and waits for it.
 pub async fn hand_names_over(cluster: &Cluster, node: usize) -> Result<()> {
     let name = format!("n{node}");
     let url = cluster.urls()?.swap_remove(node);
@@ -44,7 +44,7 @@ pub async fn hand_names_over(cluster: &Cluster, node: usize) -> Result<()> {
     .await
 }
 
-/// Returns when all replicas of a stream have everything.
+/// Waits until all replicas of a stream have caught up.
 pub async fn until_current(cluster: &Cluster, stream: &str) -> Result<()> {
     until(&format!("all replicas of {stream} are current"), async || {
         let mut api = Api::open(cluster.node(0)).await?;

@@ -1,4 +1,4 @@
-//! Formats of level 2 are written only when all nodes understand them, and from then on an older one is turned away.
+//! Format 2 is written only once all nodes support it. From then on, older nodes are rejected.
 
 use anyhow::Result;
 use mainstem_tests::binaries;
@@ -48,7 +48,7 @@ async fn topics_stand_a_rolling_upgrade_to_level_2() -> Result<()> {
         Ok(is_said(&nodes, "uses format version 5: upgrade it").then_some(()))
     })
     .await?;
-    // Its folder has come to no harm.
+    // The old binary's failed start left the data directory intact.
     nodes[2].signal(Signal::KILL)?;
     nodes[2].await_exit()?;
     std::fs::remove_dir_all(&folder)?;

@@ -1,6 +1,6 @@
-//! Nodes of an older binary (`MAINSTEM_PREVIOUS`) become nodes of the one under test, one after the other and under load,
-//! and one of them goes back in between: what was acknowledged is there once and in order, and no consumer's floor went
-//! back. Run by `make upgrade`.
+//! Rolling upgrade under load from an older binary (`MAINSTEM_PREVIOUS`) to the one under test, with one node rolled back in
+//! between. Acknowledged messages must be stored once and in order, and no consumer's ack floor may decrease. Run by `make
+//! upgrade`.
 
 mod batches;
 mod format_6;
@@ -22,11 +22,11 @@ use kept::Kept;
 use passing::Passing;
 use worker::Worker;
 
-/// Streams that are published to all the time, and how each is kept.
+/// Name, storage and replica count of the streams that are published to continuously.
 const LOADED: [(&str, &str, u64); 3] = [("FILE", "file", 3), ("MEMORY", "memory", 3), ("ONE", "file", 1)];
 const PUBLISHERS: usize = 2;
 
-/// Which node is exchanged at each step, and whether it becomes a new one.
+/// The node restarted at each step, and whether it gets the new binary (`true`) or the old one.
 const STEPS: [(usize, bool); 5] = [(0, true), (1, true), (0, false), (0, true), (2, true)];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,7 +54,7 @@ async fn a_rolling_upgrade_loses_nothing() -> Result<()> {
     upgraded.map_err(|error| cluster.explain(error))
 }
 
-/// All that clients of the cluster do.
+/// All client workloads of the test.
 struct Life {
     loads: Vec<Load>,
     worker: Worker,
@@ -78,7 +78,7 @@ impl Life {
         })
     }
 
-    /// Every kind of operation through every node, while each leads everything in turn.
+    /// Runs every kind of operation through every node, transferring all leaderships to that node first.
     async fn go_on(&mut self, cluster: &Cluster) -> Result<()> {
         self.kept.must_stand(cluster).await?;
         for node in 0..cluster.len() {

@@ -1,5 +1,5 @@
-//! Streams that are created, used, changed and deleted, each through other nodes: also those that a node of the other binary
-//! has created.
+//! Short-lived streams that are created, used, updated and deleted through different nodes. A stream may be created by one
+//! binary and deleted by the other.
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
@@ -8,14 +8,15 @@ use mainstem_tests::operator::until;
 use serde_json::{Value, json};
 
 const CONSUMER: &str = "c";
-/// Published to each stream, of which an update leaves `LEFT`, and `TAKEN` of these are taken while it is new.
+/// Messages published to each stream. An update trims it to `REMAINING`, of which `CONSUMED_FIRST` are consumed in the same
+/// round.
 const PUBLISHED: u64 = 6;
 const LEFT: u64 = 4;
 const TAKEN: u64 = 2;
 /// `JSStreamNotFoundErr`
 const NOT_FOUND: u64 = 10059;
 
-/// The stream that was made through each node last, by the node's number.
+/// The stream most recently created through each node, indexed by node.
 #[derive(Debug, Default)]
 pub struct Passing {
     last: [Option<String>; 3],
@@ -23,7 +24,7 @@ pub struct Passing {
 }
 
 impl Passing {
-    /// Makes and uses a stream through a node; uses and deletes the one that was made through it before.
+    /// Drains and deletes the stream previously created through `node`, then creates and uses a new one.
     pub async fn go_on(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
         let next = (node + 1) % cluster.len();
         if let Some(name) = self.last[node].take() {
@@ -40,7 +41,7 @@ impl Passing {
 }
 
 async fn make(cluster: &Cluster, node: usize, next: usize, name: &str) -> Result<()> {
-    // In turn, so that each kind is made through each node.
+    // Rotate through the kinds, so that each is created through each node.
     let kinds = [("file", 3), ("memory", 3), ("file", 1)];
     let number = name.bytes().map(usize::from).sum::<usize>() + node;
     let (storage, replicas) = kinds[number % kinds.len()];
@@ -83,7 +84,7 @@ async fn publish(cluster: &Cluster, node: usize, name: &str, number: u64) -> Res
     .await
 }
 
-/// Takes so many messages more, and confirms them.
+/// Consumes and acknowledges `count` more messages.
 async fn take(cluster: &Cluster, node: usize, name: &str, count: u64) -> Result<()> {
     let floor = floor(cluster, node, name).await?;
     let wanted = floor.max(PUBLISHED - LEFT) + count;
@@ -123,7 +124,7 @@ async fn delete(cluster: &Cluster, node: usize, name: &str) -> Result<()> {
     .await
 }
 
-/// Asks until it is done: who leads may change meanwhile. What is asked for must be the same when it is done twice.
+/// Retries an API request until it succeeds, because leadership may change meanwhile. The request must be idempotent.
 async fn done(cluster: &Cluster, node: usize, api: &str, body: &Value) -> Result<Value> {
     until(api, async || {
         let mut client = Api::open(cluster.node(node)).await?;

@@ -1,5 +1,5 @@
-//! Queues of AMQP while nodes change: what was confirmed through nodes of either binary is read through nodes of either, in order,
-//! and what was acknowledged does not come again.
+//! AMQP queues during a rolling upgrade: messages confirmed through either binary can be read in order through either, and
+//! acknowledged messages are not redelivered.
 
 use std::process::Command;
 
@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::STEPS;
 
 const QUEUE: &str = "kept";
-/// Published through each node each time; half of it is taken through the next one.
+/// Messages published through each node per round. Half as many are consumed through the next node.
 const BATCH: u64 = 20;
 
 #[tokio::test]
@@ -94,7 +94,7 @@ impl Queue {
             while self.taken < wanted {
                 let message = client.delivery().await?;
                 let number: u64 = message.body.parse()?;
-                // One whose confirm was lost may be there twice.
+                // A message whose confirm was lost may be stored twice.
                 ensure!(number <= self.taken + 1, "{number} comes after {}", self.taken);
                 client.ack(message.tag, false).await?;
                 client.commit().await?;

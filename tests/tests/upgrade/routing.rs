@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// An MQTT connection activates format 5, which includes format 4.
 const ACTIVATED: &str = "format version 5 is now in use";
 
-/// For MQTT and Kafka only.
+/// Returns an endpoint whose addresses are valid only for MQTT and Kafka.
 fn endpoint(node: &Server) -> Result<Endpoint> {
     let mut addresses = [node.address("mqtt")?; 5];
     addresses[Protocol::Kafka as usize] = node.address("kafka")?;

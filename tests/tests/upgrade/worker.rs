@@ -1,4 +1,5 @@
-//! A client of a durable consumer that goes on while nodes change: what it was told is acknowledged never comes again.
+//! A durable consumer's client that runs throughout the upgrade. A message whose acknowledgement was confirmed must never be
+//! redelivered.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,19 +19,19 @@ use tokio::time::timeout;
 
 const NAME: &str = "worker";
 const BATCH: usize = 100;
-/// What was not acknowledged in time comes again.
+/// Messages that are not acknowledged within this time are redelivered.
 const ACK_WAIT: Duration = Duration::from_secs(5);
 const ANSWER: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(90);
 
 pub struct Worker {
-    /// It ends when so many messages are acknowledged.
+    /// The task ends when the ack floor reaches this sequence.
     wanted: Arc<AtomicU64>,
     task: JoinHandle<Result<Taken>>,
     consumer: PullConsumer,
 }
 
-/// What came, by stream sequence.
+/// Received messages, by stream sequence.
 #[derive(Debug, Default)]
 struct Taken {
     all: BTreeSet<u64>,
@@ -54,7 +55,7 @@ impl Worker {
         })
     }
 
-    /// Returns when it has so many messages, which are all that there are, and the consumer says the same.
+    /// Waits until all `count` messages are acknowledged, and checks that the consumer info agrees.
     pub async fn finish(self, count: u64) -> Result<()> {
         self.wanted.store(count, Ordering::Relaxed);
         let ended = timeout(PATIENCE, self.task).await;
@@ -85,7 +86,7 @@ async fn create(context: &Context, stream: &str) -> Result<PullConsumer> {
 async fn work(consumer: PullConsumer, wanted: Arc<AtomicU64>) -> Result<Taken> {
     let mut taken = Taken::default();
     while taken.floor < wanted.load(Ordering::Relaxed) {
-        // Whoever leads may be gone: then it is asked again.
+        // Ignore transient errors, such as a lost leader; the loop retries.
         let _ = take(&consumer, &mut taken).await?;
         if let Ok(Ok(info)) = timeout(ANSWER, consumer.get_info()).await {
             let (before, now) = (taken.floor, info.ack_floor.stream_sequence);
@@ -96,7 +97,7 @@ async fn work(consumer: PullConsumer, wanted: Arc<AtomicU64>) -> Result<Taken> {
     Ok(taken)
 }
 
-/// Takes some messages. What is wrong with the consumer is the outer error, what a client has to expect the inner one.
+/// Fetches and acknowledges one batch. The outer error is an invariant violation; the inner one is a transient failure.
 async fn take(consumer: &PullConsumer, taken: &mut Taken) -> Result<Result<()>> {
     let fetch = consumer.fetch().max_messages(BATCH).expires(ANSWER).messages();
     let mut messages = match timeout(ANSWER, fetch).await {
@@ -124,7 +125,7 @@ async fn take(consumer: &PullConsumer, taken: &mut Taken) -> Result<Result<()>> 
     Ok(Ok(()))
 }
 
-/// Not by the library's `double_ack`: to that, also the answer that nobody is there is one.
+/// Acknowledges and waits for confirmation. Avoids the library's `double_ack`, which treats a no-responders reply as success.
 async fn acknowledge(message: &Message) -> Option<()> {
     let (client, reply) = (message.context.client(), message.reply.clone()?);
     let confirmed = timeout(ANSWER, client.request(reply, "+ACK".into())).await;

@@ -1,4 +1,4 @@
-//! The arguments of `mainstem bench amqp`, and what they ask for.
+//! The arguments of `mainstem bench amqp`, and their conversion to jobs.
 
 use std::time::Duration;
 

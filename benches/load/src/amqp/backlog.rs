@@ -1,4 +1,4 @@
-//! A queue that nobody reads.
+//! Backlog benchmark: fills a queue that has no consumers.
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ use crate::target::Target;
 use crate::threads::await_all;
 use crate::units::thousands;
 
-/// Messages that only wait. The broker's memory is read when the last one is confirmed.
+/// Measures the memory used by queued messages, sampled after the last confirm.
 #[derive(Clone, Debug)]
 pub struct Backlog {
     pub messages: u64,
@@ -26,10 +26,10 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The broker cannot be reached, refuses a message, or closes the connection.
+    /// The broker is unreachable, refuses a message, or closes the connection.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         let flow = Flow {
             queues: 1,
@@ -75,7 +75,7 @@ impl Backlog {
         Ok(report)
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         let messages = thousands(self.messages);

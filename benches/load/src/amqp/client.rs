@@ -1,4 +1,4 @@
-//! A connection that speaks AMQP 0-9-1, with one channel.
+//! A minimal blocking AMQP 0-9-1 client.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ use crate::connection::{INPUT_BYTES, dial};
 use crate::input::Input;
 use crate::keeper::Held;
 
-/// Who has logged in, and whose channel is open.
+/// An authenticated connection with one open channel.
 #[derive(Debug)]
 pub struct Client {
     pub stream: TcpStream,
@@ -22,7 +22,7 @@ pub struct Client {
 }
 
 pub const CHANNEL: u16 = 1;
-/// As long as every broker allows.
+/// A frame size that all brokers accept.
 pub const MAX_FRAME_BYTES: usize = 128 << 10;
 
 impl Client {
@@ -61,7 +61,7 @@ impl Client {
         let tune = ConnectionTuneOk {
             channel_max: CHANNEL,
             frame_max: MAX_FRAME_BYTES as u32,
-            // Nobody has to ask an idle connection.
+            // Disable heartbeats, so that idle connections need no attention.
             heartbeat: 0,
         };
         encode::method(&mut out, 0, tune);
@@ -79,10 +79,10 @@ impl Client {
         Ok(client)
     }
 
-    /// Writes a method and waits for the first one that is its answer.
+    /// Sends a method on the channel and waits for the first method that satisfies `is_response`.
     ///
     /// # Errors
-    /// The broker refuses, or does not answer.
+    /// The broker refuses, or does not respond.
     pub fn ask<'a>(
         &mut self,
         method: impl Into<Method<'a>>,
@@ -104,7 +104,7 @@ impl Client {
         self.await_methods(name, 1, wanted)
     }
 
-    /// Waits for so many answers to what is written already.
+    /// Waits for `count` responses to methods that were already sent.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -125,10 +125,10 @@ impl Client {
         Ok(())
     }
 
-    /// Reads once and hands out all methods. What belongs to messages is passed over.
+    /// Reads once and calls `each` for every method. Content frames are skipped.
     ///
     /// # Errors
-    /// The broker ends the channel or the connection, sends nothing in time, or something that is no AMQP; or `each` failed.
+    /// The broker closes the channel or connection, times out or sends invalid data; or `each` fails.
     pub fn read(&mut self, mut each: impl FnMut(&Method<'_>) -> Result<()>) -> Result<()> {
         match self.input.fill(&self.stream) {
             Ok(()) => {}
@@ -156,13 +156,13 @@ impl Client {
         Ok(())
     }
 
-    /// Makes room, so that fewer reads are needed.
+    /// Enlarges the receive buffer to reduce the number of reads.
     pub fn expect_much(&mut self) {
         self.input.grow(crate::input::LISTEN_BYTES);
     }
 
     /// # Errors
-    /// The connection broke, or the broker takes nothing.
+    /// The connection is lost or the write times out.
     pub fn write(&self, bytes: &[u8]) -> Result<()> {
         (&self.stream).write_all(bytes).context("connection lost")
     }

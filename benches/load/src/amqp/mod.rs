@@ -1,6 +1,6 @@
-//! The same work over AMQP 0-9-1: publishers to queues, with and without confirms, and consumers that acknowledge.
+//! AMQP 0-9-1 benchmarks: publishers send to queues, with or without confirms, and consumers acknowledge.
 //!
-//! Publishers write prebuilt messages, many by one write. Consumers acknowledge all that one read brought by one frame.
+//! Publishers send many prebuilt messages per write. Consumers acknowledge all deliveries of one read with a single frame.
 
 pub(crate) mod args;
 mod backlog;
@@ -29,38 +29,38 @@ use crate::receive::Tally;
 use crate::report::{Report, Unit};
 use crate::units::thousands;
 
-/// What flows through queues.
+/// Throughput benchmark through queues.
 #[derive(Clone, Debug)]
 pub struct Flow {
-    /// Each with a consumer.
+    /// Number of queues; each has one consumer.
     pub queues: usize,
-    /// One publisher, whose messages go to all queues; else each queue has one of its own.
+    /// If true, one publisher sends to all queues through an exchange; otherwise each queue has its own publisher.
     pub is_fanout: bool,
     pub kind: Kind,
-    /// Messages that a publisher has under way. 0: it asks for no confirms.
+    /// Maximum unconfirmed messages per publisher; 0 disables confirms.
     pub window: u32,
-    /// Consumers acknowledge nothing.
+    /// Consumers use automatic acknowledgement (`no-ack`).
     pub is_auto_ack: bool,
     pub payload_bytes: usize,
-    /// For each publisher.
+    /// Stop condition of each publisher.
     pub stop: Stop,
 }
 
-/// Messages that a publisher has under way unless said otherwise.
+/// Default number of unconfirmed messages per publisher.
 pub const WINDOW: u32 = 500;
 
-/// A thread a publisher.
+/// Limited because each publisher has its own thread.
 const MAX_QUEUES: usize = 256;
 const MAX_NAME_BYTES: usize = 200;
-/// Deliveries that may be outstanding for a queue: a broker that gets more than it hands out is held back.
+/// Maximum undelivered messages per queue. Publishers pause at this limit, so a backlog cannot build up in the broker.
 const OUTSTANDING: u64 = 20_000;
 const MAX_OUTSTANDING_BYTES: u64 = 256 << 20;
 
 impl Flow {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The broker cannot be reached, refuses or closes a connection, or delivers nothing any more.
+    /// The broker is unreachable, refuses or closes a connection, or stops delivering.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         self.check()?;
         let mut owner = Client::open(target.address(0))?;
@@ -76,7 +76,7 @@ impl Flow {
             self.measure(&mut consumers, target, progress, &mut report)?;
             Ok(report)
         });
-        // Whatever went wrong is told first.
+        // Clean up in any case; an error of the run takes precedence over a cleanup error.
         let mut owner = Client::open(target.address(0))?;
         let cleared = self.clear(&mut owner);
         done.and_then(|report| cleared.map(|()| report))
@@ -111,7 +111,7 @@ impl Flow {
         if self.is_fanout { 1 } else { self.queues }
     }
 
-    /// Lets everything flow until it has arrived, and fills in the report.
+    /// Runs publishers and consumers until everything is delivered, and fills in the report.
     fn measure(
         &self,
         consumers: &mut [Consumer],
@@ -142,7 +142,7 @@ impl Flow {
         meter.stop(last_at.unwrap_or_else(Instant::now), tally.delivered, report)
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         let queues = thousands(self.queues as u64);
@@ -173,12 +173,12 @@ impl Flow {
         Ok(())
     }
 
-    /// Deliveries a message.
+    /// Deliveries per published message.
     fn fan(&self) -> u64 {
         if self.is_fanout { self.queues as u64 } else { 1 }
     }
 
-    /// Deliveries that may be outstanding.
+    /// Maximum outstanding deliveries over all queues.
     fn outstanding(&self) -> u64 {
         let fitting = MAX_OUTSTANDING_BYTES / self.payload_bytes.max(64) as u64;
         (OUTSTANDING * self.queues as u64).min(fitting).max(self.fan())
@@ -217,7 +217,7 @@ mod tests {
         };
         assert_eq!(outstanding(1, false, 16), OUTSTANDING);
         assert_eq!(outstanding(100, true, 1024), MAX_OUTSTANDING_BYTES / 1024);
-        // One message has to fit.
+        // The limit always admits the deliveries of one message.
         assert_eq!(outstanding(100, true, 1 << 30), 100);
     }
 }

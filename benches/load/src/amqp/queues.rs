@@ -1,4 +1,4 @@
-//! The queues of a run, and the exchange that leads to all of them.
+//! Declaration, binding and deletion of a run's queues, and the idle queues benchmark.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -18,26 +18,26 @@ use crate::target::Target;
 use crate::threads::await_all;
 use crate::units::thousands;
 
-/// What the queues are like.
+/// Settings shared by all queues of a run.
 #[derive(Clone, Debug)]
 pub struct Kind {
-    /// What their names begin with.
+    /// Prefix of the queue names.
     pub name: String,
-    /// In memory, with messages that are not persistent.
+    /// Non-durable queues with non-persistent messages.
     pub is_transient: bool,
     /// `x-queue-type`; without one the broker chooses.
     pub queue_type: Option<String>,
 }
 
-/// Declarations that are under way on one connection.
+/// Number of requests pipelined on one connection.
 const AT_A_TIME: usize = 256;
-/// Connections that declare many queues.
+/// Number of connections that declare queues in parallel.
 const CONNECTIONS: usize = 8;
 
 impl Kind {
     #[must_use]
     pub fn queue(&self, index: usize) -> String {
-        // All of one length, and with them all messages.
+        // Fixed-width names give all messages the same size.
         format!("{}.{}.{index:06}", self.name, std::process::id())
     }
 
@@ -46,10 +46,10 @@ impl Kind {
         format!("{}.{}", self.name, std::process::id())
     }
 
-    /// Declares the queues with these numbers.
+    /// Declares the queues with indexes in `numbers`.
     ///
     /// # Errors
-    /// The broker refuses one.
+    /// The broker refuses a declaration.
     pub fn declare(&self, client: &mut Client, numbers: Range<usize>) -> Result<()> {
         let mut buffer = Vec::new();
         let queue_type = self.queue_type.iter();
@@ -73,7 +73,7 @@ impl Kind {
         })
     }
 
-    /// Deletes what [`Self::declare`] has made.
+    /// Deletes queues created by [`Self::declare`].
     ///
     /// # Errors
     /// The broker refuses.
@@ -111,7 +111,7 @@ impl Kind {
         Ok(())
     }
 
-    /// An exchange from which each message goes to all of these queues.
+    /// Declares a fanout exchange and binds all queues to it.
     ///
     /// # Errors
     /// The broker refuses.
@@ -168,20 +168,20 @@ impl Kind {
     }
 }
 
-/// Queues that only stand there.
+/// Measures the broker resources that idle queues use.
 #[derive(Clone, Debug)]
 pub struct Hold {
     pub queues: usize,
     pub kind: Kind,
-    /// From when all are there. The broker's memory is read at the end.
+    /// Time to wait once all queues exist. The broker's memory is sampled at the end.
     pub duration: Duration,
 }
 
 impl Hold {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// A queue can't be made.
+    /// A queue cannot be declared.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         if self.queues == 0 {
             bail!("at least one queue is required");
@@ -215,7 +215,7 @@ impl Hold {
         held.and_then(|report| deleted.map(|()| report))
     }
 
-    /// On as many connections as there are threads.
+    /// Splits the queues over up to [`CONNECTIONS`] threads, each with its own connection, and runs `work` on each share.
     fn in_parallel(
         &self,
         target: &Target,
@@ -237,7 +237,7 @@ impl Hold {
         })
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         format!("{} idle queues", thousands(self.queues as u64))

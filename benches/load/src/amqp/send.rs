@@ -1,4 +1,4 @@
-//! Publishers.
+//! AMQP publishers.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -15,14 +15,14 @@ use crate::mqtt::rest::Rest;
 use crate::poll::nap;
 use crate::publish::Stop;
 
-/// A client that publishes one message again and again.
+/// A client that publishes the same message repeatedly.
 #[derive(Debug)]
 pub struct Sender {
     client: Client,
     message_len: usize,
-    /// Messages of one write, at most.
+    /// Prebuilt messages for the largest single write.
     batch: Vec<u8>,
-    /// Messages that may be without a confirm; 0: none is confirmed.
+    /// Maximum unconfirmed messages; 0 disables confirms.
     window: u64,
     sent: u64,
     unconfirmed: Unconfirmed,
@@ -45,7 +45,7 @@ impl Sender {
             0 => flow.outstanding() / flow.fan(),
             window => window.into(),
         };
-        // So that the next ones can be on their way meanwhile.
+        // Write only part of the window at once, so that several batches are in flight.
         let count = usize::try_from(most / BATCHES)?.clamp(1, (MAX_BATCH_BYTES / message.len()).max(1));
         Ok(Self {
             client,
@@ -57,11 +57,11 @@ impl Sender {
         })
     }
 
-    /// Publishes until it is time, and all is confirmed that is to be. How many messages that were: without confirms, the broker may
-    /// still have to read the last ones, for as long as this is not dropped.
+    /// Publishes until `stop`, waits for any outstanding confirms, and returns the number of messages sent. Without confirms the
+    /// broker may not have read them all yet, so keep the sender alive until they are delivered.
     ///
     /// # Errors
-    /// The broker closes the connection, refuses a message, or confirms or delivers nothing any more.
+    /// The broker closes the connection, rejects a message, or stops confirming or delivering.
     pub fn run(&mut self, stop: Stop, gauge: &Gauge) -> Result<u64> {
         let (limit, time) = match stop {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
@@ -96,7 +96,7 @@ impl Sender {
         }
     }
 
-    /// Writes once; how many messages.
+    /// Writes one batch and returns its number of messages.
     fn publish(&mut self, limit: u64) -> Result<u64> {
         let of_batch = (self.batch.len() / self.message_len) as u64;
         let count = of_batch.min(limit - self.sent).min(self.room());
@@ -109,7 +109,7 @@ impl Sender {
         Ok(count)
     }
 
-    /// Takes the confirms that are there, or waits for the first.
+    /// Processes the available confirms, blocking until data arrives.
     fn read(&mut self) -> Result<()> {
         let unconfirmed = &mut self.unconfirmed;
         self.client.read(|method| match method {
@@ -120,17 +120,17 @@ impl Sender {
     }
 }
 
-/// Writes that make up what may be outstanding, at least.
+/// Minimum number of writes that a full window is split into.
 const BATCHES: u64 = 4;
 
-/// Publishes are confirmed from now on.
+/// Enables publisher confirms on the channel.
 pub fn confirm(client: &mut Client) -> Result<()> {
     client.ask(ConfirmSelect { no_wait: false }, |method| {
         matches!(method, Method::ConfirmSelectOk(_))
     })
 }
 
-/// All frames of a message.
+/// Encodes all frames of a message.
 pub fn message(kind: &Kind, exchange: &str, key: &str, payload_bytes: usize) -> Vec<u8> {
     const PERSISTENT: u8 = 2;
     const TRANSIENT: u8 = 1;
@@ -161,12 +161,12 @@ pub fn message(kind: &Kind, exchange: &str, key: &str, payload_bytes: usize) -> 
     out
 }
 
-/// What was published and is not confirmed. Confirms come in any order.
+/// Tracks unconfirmed publishes. Confirms may arrive in any order.
 #[derive(Debug, Default)]
 struct Unconfirmed {
-    /// Of the oldest that may be missing, counted from 0.
+    /// Zero-based index of the oldest unconfirmed message.
     first: u64,
-    /// From that one on: whether they are confirmed.
+    /// Confirmation status of each message from `first` on.
     confirmed: VecDeque<bool>,
     count: u64,
 }
@@ -177,7 +177,7 @@ impl Unconfirmed {
         self.confirmed.extend((0..count).map(|_| false));
     }
 
-    /// `tag`: counted from 1.
+    /// Records a confirm. Delivery tags start at 1.
     fn confirm(&mut self, tag: u64, is_multiple: bool) -> Result<()> {
         let known = self.confirmed.len() as u64;
         let is_known = tag > self.first && tag - self.first <= known;

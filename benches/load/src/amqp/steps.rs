@@ -1,4 +1,4 @@
-//! One publisher that waits for each confirm before it publishes the next message.
+//! Confirm latency benchmark: one publisher waits for each confirm before it sends the next message.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::report::{Latency, Report, Unit, histogram};
 
-/// How long a confirm takes.
+/// Measures the time from publish to confirm.
 #[derive(Clone, Debug)]
 pub struct Steps {
     pub kind: Kind,
@@ -23,10 +23,10 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The broker cannot be reached, refuses or closes the connection.
+    /// The broker is unreachable, refuses or closes the connection.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         let mut owner = Client::open(target.address(0))?;
         self.kind.declare(&mut owner, 0..1)?;
@@ -75,7 +75,7 @@ impl Steps {
         Ok(report)
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         format!("1 publishing one at a time, {} B", self.payload_bytes)

@@ -1,4 +1,4 @@
-//! Consumers.
+//! AMQP consumers.
 
 use anyhow::Result;
 use wire_amqp::{BasicAck, BasicConsume, BasicQos, Method, Table, encode};
@@ -9,15 +9,15 @@ use crate::flowing::take_all;
 use crate::gauge::Gauge;
 use crate::receive::Received;
 
-/// Messages that a consumer may have without acknowledging them.
+/// Maximum unacknowledged deliveries per consumer.
 const PREFETCH: u16 = 2_000;
 
-/// A client that reads one queue.
+/// A client that consumes from one queue.
 #[derive(Debug)]
 pub struct Consumer {
     client: Client,
     is_auto_ack: bool,
-    /// Deliveries, which the broker numbers from 1.
+    /// Number of deliveries so far, which is also the latest delivery tag.
     taken: u64,
 }
 
@@ -51,7 +51,7 @@ impl Consumer {
         })
     }
 
-    /// Reads once and acknowledges everything by one frame; how many messages came.
+    /// Reads once, acknowledges all deliveries with one frame, and returns their number.
     fn take(&mut self) -> Result<u64> {
         let mut messages = 0;
         self.client.read(|method| {
@@ -72,7 +72,7 @@ impl Consumer {
     }
 }
 
-/// Takes what comes until all has arrived, or nothing more comes. What is received is a number of messages for each.
+/// Consumes until everything has arrived or deliveries stall. The result counts messages per consumer.
 ///
 /// # Errors
 /// The broker closed a connection.

@@ -1,4 +1,4 @@
-//! From arguments to a job.
+//! Converts parsed arguments to a job.
 
 use anyhow::{Result, bail};
 
@@ -16,7 +16,7 @@ use crate::units::Sides;
 use crate::{Background, Target, mqtt};
 
 impl Work {
-    /// What to do, and with which broker.
+    /// Splits the arguments into connection settings and the job to run.
     pub(super) fn split(self) -> Result<(Common, Job)> {
         Ok(match self {
             Self::Pub {
@@ -278,7 +278,7 @@ impl Mqtt {
     }
 }
 
-/// One publisher to nobody, with the common settings.
+/// A flow with one publisher and no subscribers, which each subcommand adjusts.
 fn flow(common: &Common, load: &Load) -> Flow {
     Flow {
         publishers: 1,

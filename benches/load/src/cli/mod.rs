@@ -14,10 +14,10 @@ use crate::progress::Progress;
 use crate::report::Report;
 use crate::{compare, usage};
 
-/// Does what the arguments say and prints what was measured.
+/// Runs the selected benchmark and prints its report.
 ///
 /// # Errors
-/// The broker cannot be reached or refuses, or messages were lost.
+/// The broker is unreachable or refuses, or messages were lost.
 pub fn run(args: Args) -> Result<()> {
     let (target, json, job) = match args.work {
         Work::Compare(args) => return compare::run(&args),

@@ -1,4 +1,4 @@
-//! Lines of `mainstem bench`, and what they ask for.
+//! Tests that `mainstem bench` command lines produce the expected jobs.
 
 #![allow(clippy::unwrap_used)]
 

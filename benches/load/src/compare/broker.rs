@@ -1,4 +1,4 @@
-//! A broker that is started for one run.
+//! Starts and stops a broker for one run.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -13,36 +13,36 @@ use crate::compare::cluster;
 use crate::compare::node::{Folder, Node};
 use crate::protocol::Protocol;
 
-/// How to start it.
+/// The command and settings to start a broker.
 #[derive(Debug)]
 pub struct Broker {
     pub name: String,
     words: Vec<String>,
     shows_output: bool,
     protocol: Protocol,
-    /// Nodes of a cluster, if it is one.
+    /// Number of cluster nodes; `None` for a standalone broker.
     cluster: Option<usize>,
 }
 
-/// Processes that listen.
+/// The running processes of a broker.
 #[derive(Debug)]
 pub struct Running {
     nodes: Vec<Node>,
 }
 
-/// How long it may take to start, and to stop.
+/// Time allowed for a node to start or stop.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 pub const STEP: Duration = Duration::from_millis(10);
-/// In a command: an empty folder.
+/// Command placeholder for an empty data directory.
 const FOLDER: &str = "{dir}";
-/// In a command: the port to listen on.
+/// Command placeholder for the port to listen on.
 const PORT: &str = "{port}";
 
 impl Broker {
-    /// `command` is split at blanks.
+    /// `command` is split at whitespace.
     ///
     /// # Errors
-    /// There is no command.
+    /// The command is empty.
     pub fn new(command: Option<&str>, name: Option<&str>, shows_output: bool) -> Result<Self> {
         let words: Vec<String> = command
             .unwrap_or_default()
@@ -66,22 +66,22 @@ impl Broker {
         })
     }
 
-    /// What it is spoken to in, unless that is NATS.
+    /// Sets the client protocol; the default is NATS.
     #[must_use]
     pub fn speaking(self, protocol: Protocol) -> Self {
         Self { protocol, ..self }
     }
 
-    /// So many nodes, if any, instead of one that is alone.
+    /// Sets the number of cluster nodes; `None` for a standalone broker.
     #[must_use]
     pub fn clustered(self, cluster: Option<usize>) -> Self {
         Self { cluster, ..self }
     }
 
-    /// Starts it on free ports of the loopback and waits until it greets and, if it is a cluster, is one.
+    /// Starts the broker on free loopback ports, and waits until every node accepts a client and any cluster has formed.
     ///
     /// # Errors
-    /// It does not start.
+    /// The broker does not start.
     pub fn start(&self) -> Result<Running> {
         let count = self.cluster.unwrap_or(1);
         let ports = free_ports(count * 2)?;
@@ -127,7 +127,7 @@ impl Broker {
             .args(place)
             .args(flags)
             .stdin(Stdio::null())
-            // Our own standard output is for the table.
+            // Standard output is reserved for the result table.
             .stdout(Stdio::null())
             .stderr(output)
             .spawn()
@@ -159,10 +159,10 @@ impl Running {
         }
     }
 
-    /// Asks all to stop, and sees that they do.
+    /// Sends SIGTERM to all nodes and waits for them to exit.
     ///
     /// # Errors
-    /// One cannot be stopped.
+    /// A node cannot be stopped.
     pub fn stop(mut self) -> Result<()> {
         self.nodes.iter_mut().try_for_each(Node::terminate)?;
         self.nodes
@@ -171,7 +171,7 @@ impl Running {
     }
 }
 
-/// Free a moment ago, and no two alike; nobody else should be starting servers while we measure.
+/// Returns distinct ports that were free a moment ago. Assumes that no other servers start during a measurement.
 fn free_ports(count: usize) -> Result<Vec<u16>> {
     let listeners: Result<Vec<TcpListener>, _> = (0..count)
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))

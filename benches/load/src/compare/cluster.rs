@@ -1,4 +1,4 @@
-//! Brokers that are one cluster.
+//! Forms a cluster from broker processes and waits until it is ready.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,13 @@ use crate::poll::nap;
 use crate::routes;
 use crate::stored::api::Api;
 
-/// Most replicas that a stream can have.
+/// Maximum number of replicas of a stream.
 const MAX_REPLICAS: usize = 5;
-/// How long one try may take, and the time between two.
+/// Timeout of each API request in a readiness check.
 const TRY: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What makes node `index` of those with `ports` between them part of the cluster, in the words of nats-server.
+/// Returns the nats-server flags that make node `index` a member of the cluster whose route ports are `ports`.
 pub fn flags(index: usize, ports: &[u16]) -> Vec<String> {
     let urls: Vec<String> = ports
         .iter()
@@ -34,10 +34,10 @@ pub fn flags(index: usize, ports: &[u16]) -> Vec<String> {
     .collect()
 }
 
-/// Waits until messages get from each node to each, and streams to all.
+/// Waits until messages are routed between all nodes and a stream can be replicated to all of them.
 ///
 /// # Errors
-/// They do not in time.
+/// The cluster is not ready in time.
 pub fn await_ready(target: &Target) -> Result<()> {
     routes::await_all(target)?;
     let until = Instant::now() + PATIENCE;
@@ -50,7 +50,7 @@ pub fn await_ready(target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// Makes a stream on all nodes and deletes it. May be tried again, however far it came.
+/// Creates and deletes a stream replicated to all nodes. Safe to retry after a partial failure.
 fn try_stream(target: &Target) -> Result<()> {
     const NAME: &str = "bench-ready";
     let mut api = Api::connect(target.address(0))?;

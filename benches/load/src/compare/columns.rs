@@ -1,11 +1,11 @@
-//! What is shown of a run, table by table.
+//! The tables and columns of the comparison output.
 
 #![allow(clippy::cast_precision_loss, reason = "printed with three digits")]
 
 use crate::report::{Latency, Report, Unit};
 use crate::units::{nanoseconds, rate};
 
-/// A measure of which both brokers' medians are shown, and perhaps the first divided by the second.
+/// A metric, shown as each broker's median and optionally as the ratio of the first broker's to each other's.
 pub struct Column {
     pub title: &'static str,
     pub read: fn(&Report) -> Option<f64>,
@@ -13,7 +13,7 @@ pub struct Column {
     pub has_ratio: bool,
 }
 
-/// The tables: each shows the rows for which its first column has a value.
+/// Returns all tables. Each shows the rows for which its first column has a value.
 pub fn tables() -> [(&'static str, &'static [Column]); 7] {
     [
         ("Speed", &SPEED),
@@ -86,7 +86,7 @@ const MEMORY: [Column; 1] = [Column {
     has_ratio: true,
 }];
 
-/// Beside the percentiles of the latency.
+/// Extra columns for fixed-rate runs, whose percentiles are in the latency table.
 const FIXED_RATE: [Column; 4] = [
     Column {
         title: "lost",

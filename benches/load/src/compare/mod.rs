@@ -1,5 +1,5 @@
-//! Compares brokers: all are started alike for every run, and the runs alternate, so that what else happens on the
-//! machine meets all.
+//! Compares brokers. Each is started afresh for every run, and runs alternate between brokers, so that other load on the machine
+//! affects all equally.
 
 mod broker;
 mod cluster;
@@ -80,15 +80,15 @@ pub struct Args {
     pub broker_output: bool,
 }
 
-/// All that was measured.
+/// All results of a comparison.
 #[derive(Debug, Serialize)]
 pub struct Comparison {
-    /// What the brokers are called.
+    /// Broker labels.
     pub names: Vec<String>,
     pub rows: Vec<Outcome>,
 }
 
-/// One row of it.
+/// The results of one row, per broker.
 #[derive(Debug, Serialize)]
 pub struct Outcome {
     pub row: &'static str,
@@ -96,18 +96,18 @@ pub struct Outcome {
     pub brokers: Vec<Runs>,
 }
 
-/// The runs with one broker.
+/// The runs of one row against one broker.
 #[derive(Debug, Default, Serialize)]
 pub struct Runs {
     pub reports: Vec<Report>,
-    /// Why runs do not count.
+    /// Errors of the runs that were not counted.
     pub failures: Vec<String>,
 }
 
 /// Runs the comparison and prints it.
 ///
 /// # Errors
-/// A broker cannot be started, or not one run of it succeeded.
+/// A broker cannot be started, or all its runs of some row failed.
 pub fn run(args: &Args) -> Result<()> {
     raise_file_limit()?;
     let rows = match args.cluster {
@@ -145,7 +145,7 @@ pub fn run(args: &Args) -> Result<()> {
 }
 
 impl Args {
-    /// The one to measure, and those to compare it with.
+    /// Returns the broker under test, followed by those to compare it with.
     fn brokers(&self) -> Result<Vec<Broker>> {
         ensure!(!self.server_b.is_empty(), "there is no broker to compare with");
         let protocol = match () {
@@ -167,7 +167,7 @@ impl Args {
     }
 }
 
-/// As many as the streams have replicas, and as many as they can have.
+/// Parses `--cluster`: at least the 3 replicas that the benchmarks use, and at most the 5 that a stream can have.
 fn cluster_size(text: &str) -> Result<usize> {
     match text.parse() {
         Ok(nodes @ 3..=5) => Ok(nodes),
@@ -204,7 +204,7 @@ fn compare_row(row: &Row, brokers: &[Broker], args: &Args, progress: &Progress) 
             }
             let result = row.job.run(&running.target(), progress).and_then(|report| {
                 match report.is_paced_publishing() {
-                    // What is lost has its column.
+                    // Lost messages have their own column here, and do not fail the run.
                     true => Ok(report),
                     false => report.check().map(|()| report),
                 }

@@ -1,4 +1,4 @@
-//! A process of a broker.
+//! One broker process.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,22 +14,22 @@ use crate::compare::broker::{PATIENCE, STEP};
 use crate::poll::nap;
 use crate::protocol::Protocol;
 
-/// It ends when this is dropped.
+/// A broker process, killed on drop.
 #[derive(Debug)]
 pub struct Node {
     pub child: Child,
     pub address: Address,
-    /// Where it keeps what it stores.
+    /// The node's data directory, removed on drop.
     _folder: Option<Folder>,
 }
 
-/// A folder that goes with everything in it.
+/// A temporary directory, removed with its contents on drop.
 #[derive(Debug)]
 pub struct Folder(pub PathBuf);
 
 impl Folder {
     /// # Errors
-    /// It cannot be made.
+    /// The directory cannot be created.
     pub fn create() -> Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -41,7 +41,7 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // What is left is in the temporary folder, and named after us.
+        // Ignore failures: leftovers are in the system's temporary directory, under a recognizable name.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -56,7 +56,7 @@ impl Node {
     }
 
     /// # Errors
-    /// It ended, or does not greet in time.
+    /// The process exited, or does not accept a client in time.
     pub fn await_greeting(&mut self, protocol: Protocol) -> Result<()> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -71,22 +71,22 @@ impl Node {
         }
     }
 
-    /// Asks it to stop.
+    /// Sends SIGTERM.
     ///
     /// # Errors
-    /// It cannot be asked.
+    /// The signal cannot be sent.
     pub fn terminate(&mut self) -> Result<()> {
         match i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
-            // One that was killed by the work has ended.
+            // The benchmark may already have killed this node.
             Some(pid) if self.child.try_wait()?.is_none() => Ok(kill_process(pid, Signal::TERM)?),
             _ => Ok(()),
         }
     }
 
-    /// Sees that it stops.
+    /// Waits for the process to exit, and kills it after a timeout.
     ///
     /// # Errors
-    /// It cannot be stopped.
+    /// The process cannot be stopped.
     pub fn await_end(&mut self) -> Result<ExitStatus> {
         let until = Instant::now() + PATIENCE;
         while Instant::now() < until {
@@ -102,7 +102,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Both fail if it has ended, as it has after `await_end`.
+        // Errors are ignored: the process has usually exited already, in `await_exit`.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

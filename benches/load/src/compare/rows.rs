@@ -1,4 +1,4 @@
-//! The work that is compared.
+//! The benchmarks of a comparison, one per table row.
 
 use std::time::{Duration, Instant};
 
@@ -23,34 +23,33 @@ use crate::stored::{Drive, Limits, Stored, Work};
 /// One row of the comparison.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// For the command line.
+    /// The name to pass to `--rows`.
     pub name: &'static str,
     pub job: Job,
 }
 
 impl Row {
-    /// For people.
     pub fn title(&self) -> String {
         self.job.title()
     }
 }
 
-/// Subscriptions that are only there.
+/// Background subscriptions of the `200k` rows.
 const CROWD: Background = Background {
     subscriptions: 200_000,
     connections: 1,
 };
-/// As many as 20,000 open files allow, with room to spare.
+/// Stays safely below a limit of 20,000 open files.
 const IDLE_CONNECTIONS: usize = 15_000;
-/// Subjects in turn.
+/// Number of subjects that a publisher cycles through in the `varied` rows.
 const SPREAD: usize = 64;
 const LATENCY_RATE: u64 = 10_000;
 
-/// All rows, with runs of `duration`.
+/// The core NATS rows, with runs of `duration`.
 pub fn all(duration: Duration) -> Vec<Row> {
     let stop = Stop::After(duration);
     let flow = |publishers, subscribers, payload_bytes| flow(publishers, subscribers, payload_bytes, stop);
-    // Nothing that a broker could treat together.
+    // Vary subjects and subscription IDs, so that a broker cannot batch messages or share their encoding.
     let varied = |flow| Flow {
         spread: SPREAD,
         own_ids: true,
@@ -132,7 +131,7 @@ fn flow(publishers: usize, subscribers: usize, payload_bytes: usize, stop: Stop)
     }
 }
 
-/// All rows with streams. What is read is written before: so many messages.
+/// The stream rows. `messages` is the number preloaded for the read benchmarks.
 pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
     let publish_to = |publishers, outstanding, (streams, subjects)| Work::Publish {
         publishers,
@@ -183,7 +182,7 @@ pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
     .collect()
 }
 
-/// All rows in MQTT.
+/// The MQTT rows.
 pub fn mqtt(duration: Duration) -> Vec<Row> {
     let flow = |subscribers, qos| {
         Job::Mqtt(mqtt::Flow {
@@ -215,7 +214,7 @@ pub fn mqtt(duration: Duration) -> Vec<Row> {
     .collect()
 }
 
-/// All rows in AMQP.
+/// The AMQP rows.
 pub fn amqp(duration: Duration) -> Vec<Row> {
     let stop = Stop::After(duration);
     let kind = |is_transient| amqp::Kind {
@@ -262,7 +261,7 @@ pub fn amqp(duration: Duration) -> Vec<Row> {
     .collect()
 }
 
-/// All rows in Kafka's protocol.
+/// The Kafka rows.
 pub fn kafka(duration: Duration) -> Vec<Row> {
     let flow = |partitions, batch, work| {
         Job::Kafka(kafka::Flow {
@@ -284,7 +283,7 @@ pub fn kafka(duration: Duration) -> Vec<Row> {
             "latency",
             flow(1, kafka::BATCH, kafka::Work::Latency(KAFKA_RATE, duration)),
         ),
-        // Kafka makes fewer than 10,000 at once.
+        // Kafka refuses to create 10,000 partitions at once.
         ("idle", flow(MANY - 1, 1, kafka::Work::Idle(duration))),
     ]
     .into_iter()
@@ -292,7 +291,7 @@ pub fn kafka(duration: Duration) -> Vec<Row> {
     .collect()
 }
 
-/// Has a broker produce and consume until the time is over, in small topics that are deleted.
+/// Warms a broker up for `time` by producing to and consuming from small temporary topics.
 pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Result<()> {
     let begun = Instant::now();
     let flow = kafka::Flow {
@@ -309,7 +308,7 @@ pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Resul
     Ok(())
 }
 
-/// All rows with a cluster.
+/// The cluster rows.
 pub fn cluster(duration: Duration) -> Vec<Row> {
     let publish = |publishers, drive, streams| Work::Publish {
         publishers,
@@ -340,7 +339,7 @@ pub fn cluster(duration: Duration) -> Vec<Row> {
         ("r3-60k", replicated(at_rate(60_000, 1), 128, duration)),
         ("fan-300", Job::Flow(flow(1, FAN, 128, Stop::After(duration)))),
         ("streams-1000", replicated(Work::Hold { streams: 1000 }, 0, long)),
-        // Each stream gets a message a second.
+        // Each stream gets one message per second.
         ("streams-5000", replicated(at_rate(5000, 5000), 128, long)),
         ("leader-kill", replicated(Work::KillLeader, 128, long)),
     ]
@@ -350,18 +349,18 @@ pub fn cluster(duration: Duration) -> Vec<Row> {
 }
 
 const REPLICAS: u8 = 3;
-/// Subscribers of all nodes.
+/// Number of subscribers, spread over all nodes.
 const FAN: usize = 300;
-/// What happens once in a while, or takes a while to show, needs more time.
+/// Minimum duration of rows that measure periodic or slow effects.
 const LONG: Duration = Duration::from_secs(10);
-/// Streams, subjects of one stream, or queues.
+/// Number of streams, subjects, queues or partitions in the scalability rows.
 const MANY: usize = 10_000;
-/// Records that are read.
+/// Number of records that the Kafka `consume` row reads.
 const RECORDS: u64 = 500_000;
-/// About half of what Kafka takes in one partition, on two cores.
+/// Records per second: about half of Kafka's throughput with one partition on two cores.
 const KAFKA_RATE: u32 = 15_000;
-/// Keys of a bucket.
+/// Number of keys in the key-value bucket.
 const KEYS: usize = 1000;
-/// Acknowledging takes longer than reading: one in so many of the messages is pulled.
+/// The pull row reads only 1/N of the messages, because acknowledging is slower than reading.
 const PULLED: u64 = 4;
 const SUBJECT: &str = "bench";

@@ -1,4 +1,4 @@
-//! The comparison as Markdown: medians, and the first broker's as a multiple of each other's.
+//! Formats a comparison as Markdown tables of medians and ratios.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -34,7 +34,7 @@ impl Comparison {
     }
 }
 
-/// The rows for which the first column has a value.
+/// One table, with the rows for which its first column has a value.
 struct Table<'a> {
     comparison: &'a Comparison,
     title: &'static str,

@@ -1,4 +1,4 @@
-//! Messages that flow as fast as the broker lets them: publishers, subscribers, or both.
+//! Core NATS throughput benchmark: publishers send as fast as the broker allows, with or without subscribers.
 
 mod run;
 
@@ -19,59 +19,59 @@ use crate::report::{Report, Unit};
 use crate::routes;
 use crate::units::thousands;
 
-/// What flows from where to where.
+/// The topology and settings of a throughput run.
 #[derive(Clone, Debug)]
 pub struct Flow {
     pub publishers: usize,
-    /// None: what the server takes is counted.
+    /// If 0, the run counts the messages that the server accepts.
     pub subscribers: usize,
     pub subjects: Subjects,
-    /// Queue groups that the subscribers are dealt to. None: each subscriber gets every message.
+    /// Number of queue groups to spread the subscribers over. If 0, each subscriber gets every message.
     pub queue_groups: usize,
-    /// The subject, or what the subjects begin with.
+    /// The subject or subject prefix.
     pub subject: String,
-    /// Subjects that each publisher uses in turn; its subscribers have a wildcard then. Consecutive messages of one
-    /// subject are easy for a broker.
+    /// Number of subjects that each publisher cycles through; above 1, subscribers use a wildcard. Consecutive messages with the
+    /// same subject are cheaper for a broker.
     pub spread: usize,
-    /// Each subscriber has another subscription id, so that no two get the same bytes.
+    /// Gives each subscriber a distinct subscription ID, so that no two receive identical bytes.
     pub own_ids: bool,
     pub payload_bytes: usize,
     pub stop: Stop,
     pub batch_bytes: usize,
-    /// Bytes that may be outstanding, a subscriber on average; 0 for any number.
+    /// Maximum outstanding bytes per subscriber, on average; 0 for no limit.
     pub window_bytes: u64,
     pub background: Background,
 }
 
-/// Who meets whom.
+/// Assignment of publishers and subscribers to subjects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subjects {
-    /// All on one subject.
+    /// All use the same subject.
     One,
-    /// One subject a pair of a publisher and a subscriber. If there are more of one side, they join the pairs;
-    /// subscribers evenly.
+    /// One subject per publisher/subscriber pair. Extra clients of either side share those subjects; subscribers must divide
+    /// evenly.
     Pairs,
 }
 
-/// Bytes that may be outstanding for a subscriber unless said otherwise.
+/// Default limit on outstanding bytes per subscriber.
 pub const WINDOW_BYTES: u64 = 8 << 20;
 
-/// More than this is never outstanding in all, however many subscribers there are.
+/// Limit on outstanding bytes over all subscribers.
 const MAX_OUTSTANDING_BYTES: u64 = 256 << 20;
 
-/// As many as four digits can number.
+/// Subjects are numbered with four digits.
 const MAX_SUBJECTS: usize = 10_000;
-/// As many as have an id of five digits.
+/// The number of five-digit subscription IDs.
 const MAX_SUBSCRIBERS: usize = 90_000;
 
-/// Subscription ids have five digits, so that all messages have one length.
+/// Subscription IDs have five digits, so that all deliveries have the same size.
 const FIRST_ID: usize = 10_000;
 
 impl Flow {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The server refuses or closes a connection, or delivers nothing any more.
+    /// The server refuses or closes a connection, or stops delivering.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         self.check()?;
         let _background = self.background.subscribe(target)?;
@@ -102,7 +102,7 @@ impl Flow {
         Ok(report)
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         let mut title = match (self.subscribers, self.queue_groups) {
@@ -166,11 +166,11 @@ impl Flow {
         }
     }
 
-    /// What a publisher and its subscribers have in common.
+    /// The base subject of publisher or subscriber `index`.
     fn subject(&self, index: usize) -> String {
         match self.subjects {
             Subjects::One => self.subject.clone(),
-            // All of one length, and with them all messages.
+            // Fixed-width subjects give all messages the same size.
             Subjects::Pairs => format!("{}.{:04}", self.subject, index % self.subject_count()),
         }
     }
@@ -196,12 +196,12 @@ impl Flow {
         if self.own_ids { FIRST_ID + index } else { 1 }
     }
 
-    /// Length of each message as it arrives.
+    /// Size of each delivery on the wire.
     fn delivery_len(&self) -> u64 {
         delivery_len(&self.published_subjects(0)[0], self.id(0), self.payload_bytes)
     }
 
-    /// Deliveries a message, on average.
+    /// Average number of deliveries per published message.
     fn fan(&self) -> u64 {
         match self.queue_groups {
             0 => (self.subscribers / self.subject_count()) as u64,

@@ -1,4 +1,4 @@
-//! A flow that is under way.
+//! Runs the publisher and subscriber threads of a throughput benchmark.
 
 use std::net::TcpStream;
 use std::thread;
@@ -16,10 +16,10 @@ use crate::receive::{self, Received, Tally};
 use crate::report::Report;
 use crate::threads::{await_all, per_thread};
 
-/// A PONG that nobody asked for keeps a server from asking: its PING would be six bytes among the messages.
+/// An unsolicited PONG keeps the server from sending a PING, whose six bytes would distort the subscribers' byte counts.
 const UNASKED_PONG: &[u8] = b"PONG\r\n";
 
-/// What the threads of a run work with.
+/// State shared by the threads of a run.
 pub struct Run<'a> {
     pub flow: &'a Flow,
     pub gauge: &'a Gauge,
@@ -27,10 +27,10 @@ pub struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Lets everything flow until it has arrived, and fills in the report.
+    /// Runs publishers and subscribers until everything is delivered, and fills in the report.
     ///
     /// # Errors
-    /// A connection was closed, or what is published does not arrive.
+    /// A connection was closed, or deliveries stall.
     pub fn measure(
         &self,
         subscribers: &[&TcpStream],
@@ -68,7 +68,7 @@ impl Run<'_> {
             let taken_at = Instant::now();
             self.gauge.expect(self.gauge.published() * self.flow.fan());
             let received = await_all(receivers, || self.show());
-            // A subscriber that was cut explains why a publisher gave up, not the other way round.
+            // Report a subscriber's error first: a disconnected subscriber also makes the publishers fail.
             let received: Vec<Received> = received?;
             sent?;
             anyhow::Ok((meter, taken_at, received))

@@ -1,4 +1,4 @@
-//! The arguments of `mainstem bench kafka`, and what they ask for.
+//! The arguments of `mainstem bench kafka`, and their conversion to jobs.
 
 use clap::Subcommand;
 

@@ -1,4 +1,4 @@
-//! A connection that speaks Kafka.
+//! A minimal blocking Kafka client.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use crate::connection::{INPUT_BYTES, dial};
 use crate::input::Input;
 use crate::keeper::Held;
 
-/// What is asked for, in which version. None of them is flexible, so all requests begin in the same way.
+/// The APIs and versions in use. None is flexible, so all requests have the same header format.
 pub const PRODUCE: (&Api, i16) = (&Api::PRODUCE, 7);
 pub const FETCH: (&Api, i16) = (&Api::FETCH, 11);
 pub const METADATA: (&Api, i16) = (&Api::METADATA, 4);
@@ -25,7 +25,7 @@ const HANDSHAKE: (&Api, i16) = (&Api::SASL_HANDSHAKE, 1);
 const AUTHENTICATE: (&Api, i16) = (&Api::SASL_AUTHENTICATE, 1);
 
 const NAME: &str = "bench";
-/// The number of the request, which stands before each answer.
+/// Size of the correlation ID at the start of each response.
 const NUMBER_BYTES: usize = 4;
 
 #[derive(Debug)]
@@ -53,10 +53,10 @@ pub fn request(out: &mut Vec<u8>, (api, version): (&Api, i16), write: impl FnOnc
 }
 
 impl Client {
-    /// Connects, and logs in if the address says as whom.
+    /// Connects, and authenticates with SASL PLAIN if the address has credentials.
     ///
     /// # Errors
-    /// The broker cannot be reached, or refuses.
+    /// The broker is unreachable, or refuses.
     pub fn open(address: &Address) -> Result<Self> {
         let mut client = Self {
             stream: dial(address)?,
@@ -80,10 +80,10 @@ impl Client {
         Ok(client)
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
-    /// The broker closes the connection, or sends nothing in time.
+    /// The broker closes the connection or times out.
     pub fn ask<T: Value>(&mut self, api: (&Api, i16), question: &impl Value) -> Result<T> {
         let mut out = Vec::new();
         request(&mut out, api, |writer| question.write(writer));
@@ -92,10 +92,10 @@ impl Client {
             .with_context(|| api.0.name.to_owned())
     }
 
-    /// Waits for the next answer, and has `read` take what it says.
+    /// Waits for the next response and passes its body to `read`.
     ///
     /// # Errors
-    /// The broker closes the connection, or sends nothing in time; or `read` failed.
+    /// The broker closes the connection or times out, or `read` fails.
     pub fn answer<T>(&mut self, read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
         loop {
             let unused = self.input.unused();
@@ -121,7 +121,7 @@ impl Client {
     }
 
     /// # Errors
-    /// The connection broke, or the broker takes nothing.
+    /// The connection is lost or the write times out.
     pub fn write(&self, bytes: &[u8]) -> Result<()> {
         (&self.stream).write_all(bytes).context("connection lost")
     }
@@ -138,7 +138,7 @@ impl Held for Client {
 }
 
 /// # Errors
-/// The broker says that something failed.
+/// `error` is not `NONE`.
 pub fn check(what: &str, error: wire_kafka::ErrorCode) -> Result<()> {
     if !error.is_none() {
         bail!("{what}: the broker answered with error {}", error.0);

@@ -1,6 +1,6 @@
-//! The same work over Kafka's protocol: batches to the partitions of a topic, and back.
+//! Kafka benchmarks: producing batches to a topic's partitions, and consuming them.
 //!
-//! Producers write one prebuilt batch again and again. Consumers count the records of batches, and look at none of them.
+//! Producers send one prebuilt batch repeatedly. Consumers count records from batch headers, without decoding them.
 
 pub(crate) mod args;
 mod client;
@@ -29,51 +29,51 @@ use crate::report::{Report, Unit};
 use crate::threads::await_all;
 use crate::units::thousands;
 
-/// What flows through the partitions of a topic.
+/// A benchmark on one topic.
 #[derive(Clone, Debug)]
 pub struct Flow {
     pub topic: String,
-    /// Each with a client of its own.
+    /// Number of partitions; each has its own client.
     pub partitions: usize,
     pub payload_bytes: usize,
-    /// Records of a batch.
+    /// Records per batch.
     pub batch: u32,
-    /// Batches that a producer has under way.
+    /// Maximum in-flight batches per producer.
     pub window: u32,
     pub work: Work,
 }
 
-/// What is measured.
+/// The operation to measure.
 #[derive(Clone, Copy, Debug)]
 pub enum Work {
     Produce(Stop),
-    /// Reading so many records, which are produced before.
+    /// Consume this many preloaded records.
     Consume(u64),
-    /// How long records take, at so many a second.
+    /// End-to-end latency at this many records per second.
     Latency(u32, Duration),
-    /// What partitions cost that only stand there.
+    /// The broker resources that idle partitions use.
     Idle(Duration),
 }
 
-/// Records of a batch, and batches under way, as Kafka's own producer has them with records of 1 KiB.
+/// Default batch size. With 1 KiB records, this and `WINDOW` match the defaults of Kafka's producer.
 pub const BATCH: u32 = 16;
 pub const WINDOW: u32 = 5;
 
-/// A thread each.
+/// Limited because each partition has its own thread.
 const MAX_PARTITIONS: usize = 256;
 const MAX_BATCH_BYTES: usize = 1_000_000;
-/// Of all replicas that are in sync.
+/// `acks=all`: wait for all in-sync replicas.
 const ALL: i16 = -1;
 const TIMEOUT_MS: i32 = 30_000;
-/// How long a new partition may refuse, and time between two tries.
+/// Maximum time for a new partition to start accepting records.
 const PATIENCE: Duration = Duration::from_secs(30);
 const STEP: Duration = Duration::from_millis(50);
 
 impl Flow {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The broker cannot be reached, refuses, or closes a connection.
+    /// The broker is unreachable, refuses, or closes a connection.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         self.check()?;
         let topic = Topic::make(target, &self.topic, self.partitions, Vec::new())?;
@@ -84,7 +84,7 @@ impl Flow {
             ..Report::default()
         };
         let done = self.measure(&topic, target, progress, &mut report);
-        // Whatever went wrong is told first.
+        // Clean up in any case; an error of the run takes precedence over a cleanup error.
         let deleted = topic.delete(target);
         done.and(deleted).and(Ok(report))
     }
@@ -132,7 +132,7 @@ impl Flow {
         meter.stop(Instant::now(), taken.iter().sum(), report)
     }
 
-    /// Produces to one partition until it is time, and all is acknowledged. How many records that were.
+    /// Produces to one partition until `stop`, waits for all acknowledgements, and returns the number of records.
     fn produce(
         &self,
         address: &Address,
@@ -164,7 +164,7 @@ impl Flow {
         Ok(sent)
     }
 
-    /// Produces a first batch: who was made leader just now may refuse for a moment.
+    /// Produces a first batch, retrying because a newly elected leader may refuse briefly.
     fn begin(&self, address: &Address, (topic, partition): (&str, usize)) -> Result<u64> {
         let mut client = Client::open(address)?;
         let frame = self.frame(topic, partition);
@@ -179,7 +179,7 @@ impl Flow {
         }
     }
 
-    /// A request with one batch.
+    /// Encodes a Produce request with one batch.
     fn frame(&self, topic: &str, partition: usize) -> Vec<u8> {
         let batch = self.batch();
         let mut frame = Vec::new();
@@ -201,7 +201,7 @@ impl Flow {
     fn batch(&self) -> Vec<u8> {
         let mut batch = BatchBuilder::new(0);
         let payload = vec![b'x'; self.payload_bytes];
-        // Kafka removes old records by this, half a minute after its start.
+        // Use the current time: Kafka's retention check, which first runs 30 s after startup, deletes records by timestamp.
         let timestamp_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
         for offset in 0..self.batch {
             let entry = Entry {
@@ -238,7 +238,7 @@ impl Flow {
         Ok(())
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         let partitions = match self.partitions {
@@ -261,14 +261,14 @@ impl Flow {
     }
 }
 
-/// The broker has taken a batch.
+/// Checks that a Produce response reports no error.
 fn produced(answer: &[u8]) -> Result<()> {
     let answer = ProduceResponse::read(&mut Reader::new(answer, PRODUCE.1, false))?;
     let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
     partitions.try_for_each(|partition| check("producing", partition.error))
 }
 
-/// Does something with each partition, in a thread of its own. What each of them counted.
+/// Runs `work` for each partition on its own thread, and returns each thread's count.
 fn each(
     leaders: &[Address],
     progress: &Progress,

@@ -1,4 +1,4 @@
-//! Work that is not about speed: how long records take at a fixed rate, and what partitions cost that only stand there.
+//! Kafka benchmarks other than throughput: latency at a fixed rate, and the cost of idle partitions.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,7 +14,8 @@ use crate::poll::nap_until;
 use crate::report::{Latency, Report, Streams, Unit, histogram};
 
 impl Flow {
-    /// From when a batch is due until a consumer has it, in one partition. As long again goes before, for a broker that warms up.
+    /// Measures the time from a batch's scheduled send to its consumption, in one partition. An equally long unmeasured warm-up
+    /// comes first.
     pub(super) fn follow(
         &self,
         topic: &Topic,
@@ -41,7 +42,7 @@ impl Flow {
                     client.answer(produced)?;
                 }
             }
-            // It stays open until all is read.
+            // Return the client to keep its connection open until everything is consumed.
             Ok(client)
         };
         report.published = thread::scope(|scope| {
@@ -68,7 +69,8 @@ impl Flow {
         meter.stop(Instant::now(), report.published, report)
     }
 
-    /// They count as made when the last one takes records. The broker comes to rest for as long as it is measured then.
+    /// Measures idle partitions. Creation ends when the last partition accepts records; the broker then settles for `time`
+    /// before it is measured for `time`.
     pub(super) fn hold(
         &self,
         topic: &Topic,

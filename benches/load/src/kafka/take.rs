@@ -1,4 +1,4 @@
-//! Consumers.
+//! Kafka consumers.
 
 use std::ops::Range;
 
@@ -10,12 +10,12 @@ use crate::address::Address;
 use crate::gauge::Gauge;
 use crate::kafka::client::{Client, FETCH, check};
 
-/// As Kafka's own consumer asks.
+/// The fetch limits are the defaults of Kafka's consumer.
 const MAX_PARTITION_BYTES: i32 = 1 << 20;
 const MAX_BYTES: i32 = 50 << 20;
 const MAX_WAIT_MS: i32 = 500;
 
-/// Reads so many records of a partition from its beginning, and tells of the offsets that came.
+/// Reads `count` records from the start of a partition, passing each fetched offset range to `on_fetched`.
 pub fn read(
     address: &Address,
     (topic, partition): (&str, usize),
@@ -59,10 +59,10 @@ pub fn fetch(client: &mut Client, (topic, partition): (&str, usize), offset: u64
     Ok(next.map_or(offset, i64::unsigned_abs))
 }
 
-/// What matters of an answer about one partition.
+/// The relevant parts of a single-partition Fetch response.
 struct Seen {
     error: ErrorCode,
-    /// The offset behind the last batch; `None`: there was none.
+    /// The offset after the last batch; `None` if there was no batch.
     next: Option<i64>,
 }
 
@@ -79,12 +79,13 @@ impl Value for Seen {
                 if !error.is_none() {
                     seen.error = error;
                 }
-                // Where it ends, what is stable, and where it begins; transactions that were given up; and another replica.
+                // Skip the high watermark, last stable offset, log start offset, aborted transactions and preferred read
+                // replica.
                 reader.take(3 * size_of::<i64>())?;
                 reader.list(|reader| reader.take(2 * size_of::<i64>()).map(drop))?;
                 i32::read(reader)?;
                 let mut records = reader.bytes()?.unwrap_or_default();
-                // The last one may be cut.
+                // The last batch may be truncated.
                 while let Ok((batch, rest)) = Batch::read(records) {
                     seen.next = Some(batch.base_offset() + i64::from(batch.last_offset_delta()) + 1);
                     records = rest;

@@ -1,4 +1,4 @@
-//! The topic of a run.
+//! Creates and deletes the topic of a run.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,25 +14,25 @@ use crate::kafka::client::{CREATE_TOPICS, Client, DELETE_TOPICS, METADATA, check
 use crate::poll::nap;
 
 const TIMEOUT_MS: i32 = 60_000;
-/// How long partitions may have no leader.
+/// Maximum wait for all partitions to have a leader.
 const PATIENCE: Duration = Duration::from_secs(60);
 const STEP: Duration = Duration::from_millis(50);
 
-/// A topic that is there as long as the run.
+/// A topic that exists for the duration of one run.
 #[derive(Debug)]
 pub struct Topic {
     pub name: String,
-    /// When the broker was asked for it.
+    /// Time of the CreateTopics request.
     pub asked: Instant,
-    /// Who leads each partition.
+    /// The leader of each partition.
     pub leaders: Vec<Address>,
 }
 
 impl Topic {
-    /// Makes it. Brokers remove topics when they like, so each run has a new one.
+    /// Creates the topic and waits for its leaders. The name is unique per run, because brokers delete topics asynchronously.
     ///
     /// # Errors
-    /// The broker cannot be reached, or refuses.
+    /// The broker is unreachable, or refuses.
     pub fn make(target: &Target, name: &str, partitions: usize, configs: Vec<NewConfig>) -> Result<Self> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let name = format!("{name}-{:x}", now.as_nanos());
@@ -84,7 +84,7 @@ impl Topic {
     }
 }
 
-/// Who leads each partition, as soon as all have somebody.
+/// Returns each partition's leader, or `None` while any partition has none.
 fn leaders(
     client: &mut Client,
     address: &Address,

@@ -1,4 +1,4 @@
-//! A connection that speaks MQTT.
+//! A minimal blocking MQTT client.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
@@ -12,31 +12,30 @@ use crate::input::Input;
 use crate::keeper::Held;
 use crate::mqtt::packets::{self, Packet, Qos, Session};
 
-/// A client.
 #[derive(Debug)]
 pub struct Client {
     pub stream: TcpStream,
     pub input: Input,
 }
 
-/// Connections that are opened at a time: a broker works on many.
+/// Number of handshakes in flight at once, so that the broker can overlap them.
 pub(super) const AT_A_TIME: usize = 256;
 
 impl Client {
-    /// Connects and waits until the broker has taken it.
+    /// Connects and waits for a successful CONNACK.
     ///
     /// # Errors
-    /// The broker cannot be reached, or refuses.
+    /// The broker is unreachable, or refuses.
     pub fn open(address: &Address, client_id: &str) -> Result<Self> {
         let mut client = Self::greet(address, client_id, Session::Clean)?;
         client.await_connack()?;
         Ok(client)
     }
 
-    /// Opens `count` connections, dealt to the nodes in turn, each with a subscription to `filter(index)`.
+    /// Opens `count` connections round-robin over the nodes, each subscribed to `filter(index)`.
     ///
     /// # Errors
-    /// One could not be opened, or not subscribe.
+    /// A connection or subscription fails.
     pub fn subscribe_many(
         target: &Target,
         count: usize,
@@ -64,7 +63,7 @@ impl Client {
         Ok(all)
     }
 
-    /// Dials and writes CONNECT.
+    /// Connects and sends CONNECT, without waiting for CONNACK.
     pub(super) fn greet(address: &Address, client_id: &str, session: Session) -> Result<Self> {
         let client = Self {
             stream: dial(address)?,
@@ -105,7 +104,7 @@ impl Client {
         Ok(())
     }
 
-    /// Waits for the first packet that is `wanted`. Those behind it stay.
+    /// Waits for the first packet that `wanted` accepts. Earlier packets are discarded; later ones stay buffered.
     pub(super) fn await_packet<T>(&mut self, name: &str, wanted: impl Fn(Packet) -> Option<T>) -> Result<T> {
         let mut next = || loop {
             let Some((packet, len)) = packets::scan(self.input.unused())? else {
@@ -120,10 +119,10 @@ impl Client {
         next().with_context(|| format!("waiting for {name}"))
     }
 
-    /// Reads once and hands out all whole packets.
+    /// Reads once and calls `each` for every complete packet.
     ///
     /// # Errors
-    /// The broker closed the connection, sends nothing in time, or something that is no packet; or `each` failed.
+    /// The broker closes the connection, times out or sends invalid data; or `each` fails.
     pub fn read(&mut self, mut each: impl FnMut(Packet) -> Result<()>) -> Result<()> {
         self.fill()?;
         let mut at = 0;
@@ -148,7 +147,7 @@ impl Client {
     }
 
     /// # Errors
-    /// The connection broke, or the broker takes nothing.
+    /// The connection is lost or the write times out.
     pub fn write(&self, bytes: &[u8]) -> Result<()> {
         (&self.stream).write_all(bytes).context("connection lost")
     }
@@ -164,7 +163,7 @@ impl Held for Client {
     }
 }
 
-/// Unlike any other at the broker, and no longer than every broker must allow: 23 bytes.
+/// Returns a client ID that is unique per process, role and index, within the 23 bytes that every broker must accept.
 #[must_use]
 pub fn client_id(role: &str, index: usize) -> String {
     format!("{role}{}x{index}", std::process::id())

@@ -1,7 +1,7 @@
-//! The same work over MQTT: publishers to subscribers, at each quality of service.
+//! MQTT benchmarks: publishers to subscribers, at each QoS.
 //!
-//! With QoS 0 both sides do as with NATS: publishers write prebuilt batches, and what subscribers get is only counted.
-//! With QoS 1 and 2 each side acknowledges, several packets by one write.
+//! QoS 0 works like the NATS benchmark: publishers write prebuilt batches, and subscribers only count bytes. At QoS 1 and 2,
+//! both sides acknowledge, several packets per write.
 
 mod client;
 mod cross;
@@ -29,48 +29,47 @@ use crate::publish::Stop;
 use crate::receive::{self, Received, Tally};
 use crate::report::{Report, Unit};
 
-/// What flows from where to where.
+/// The topology and settings of a throughput run.
 #[derive(Clone, Debug)]
 pub struct Flow {
-    /// A thread each.
+    /// Each publisher has its own thread.
     pub publishers: usize,
-    /// Dealt to the publishers' topics evenly.
+    /// Subscribers are spread evenly over the publishers' topics.
     pub subscribers: usize,
-    /// Of publishing and of subscribing.
+    /// QoS of both publishes and subscriptions.
     pub qos: Qos,
-    /// Messages that a publisher has under way, if they are acknowledged.
+    /// Maximum in-flight messages per publisher at QoS 1 and 2.
     pub window: u16,
-    /// What the topics begin with.
+    /// Topic prefix.
     pub topic: String,
     pub payload_bytes: usize,
-    /// For each publisher.
+    /// Stop condition of each publisher.
     pub stop: Stop,
 }
 
-/// Messages that a publisher has under way unless said otherwise.
+/// Default number of in-flight messages per publisher.
 pub const WINDOW: u16 = 100;
 
-/// Pause between two looks at the subscribers' sockets, at most. Brokers of MQTT are slower than those of NATS: what is
-/// looked at more often has a message or none.
+/// Maximum delay between polls of the subscribers' sockets. MQTT brokers are slower than NATS servers, so more frequent polls
+/// would find at most one message each.
 const LONGEST_REST: Duration = Duration::from_millis(50);
 
 const MAX_PUBLISHERS: usize = 256;
-/// As many as have ports on one address, with room to spare.
+/// Stays safely below the number of ephemeral ports for one address.
 const MAX_SUBSCRIBERS: usize = 25_000;
 const MAX_TOPIC_BYTES: usize = 1024;
-/// Without QoS: bytes that may be outstanding for a subscriber on average, and for all together.
+/// At QoS 0: the limit on outstanding bytes per subscriber, on average.
 const WINDOW_BYTES: u64 = 8 << 20;
 const MAX_OUTSTANDING_BYTES: u64 = 64 << 20;
-/// With QoS: messages that may be outstanding for a subscriber, which is what mosquitto keeps unless told otherwise,
-/// and deliveries for all together.
+/// At QoS 1 and 2: the limit on outstanding messages per subscriber, which is mosquitto's default queue size.
 const WINDOW_MESSAGES: u64 = 1000;
 const MAX_OUTSTANDING: u64 = 100_000;
 
 impl Flow {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The broker cannot be reached, refuses or closes a connection, or delivers nothing any more.
+    /// The broker is unreachable, refuses or closes a connection, or stops delivering.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         self.check()?;
         progress.begin("subscribing", Some(self.subscribers as u64));
@@ -92,7 +91,7 @@ impl Flow {
         )
     }
 
-    /// Publishes until everything has arrived. `receive` counts `counted_len` for each message.
+    /// Publishes, and waits until everything is delivered. `receive` adds `counted_len` to its count for each message.
     fn measure<R: Send>(
         &self,
         work: String,
@@ -142,7 +141,7 @@ impl Flow {
 
     fn receive(&self, subscribers: &mut [Client], gauge: &Gauge) -> Result<Received> {
         if self.qos != Qos::AtMostOnce {
-            // A read must be able to return a whole window, or the pause between reads never ends.
+            // A read must be able to return a full window, or the poll delay never drops to zero.
             let window_bytes = usize::try_from(self.message_len() * u64::from(self.window))?;
             for subscriber in &mut *subscribers {
                 subscriber
@@ -155,7 +154,7 @@ impl Flow {
         receive::count(&streams, self.counted_len(), b"", LONGEST_REST, gauge)
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         let Self {
@@ -196,28 +195,28 @@ impl Flow {
         check_topic(&self.topic)
     }
 
-    /// One a pair of a publisher and a subscriber. If there are more of one side, they join the pairs.
+    /// One topic per publisher/subscriber pair. Extra clients of either side share those topics.
     fn topic_count(&self) -> usize {
         self.publishers.min(self.subscribers)
     }
 
     fn topic(&self, index: usize) -> String {
-        // All of one length, and with them all messages.
+        // Fixed-width topics give all messages the same size.
         format!("{}/{:05}", self.topic, index % self.topic_count())
     }
 
-    /// Deliveries a message.
+    /// Deliveries per published message.
     fn fan(&self) -> u64 {
         (self.subscribers / self.topic_count()) as u64
     }
 
-    /// Bytes of a message.
+    /// Size of a PUBLISH on the wire.
     fn message_len(&self) -> u64 {
         let (message, _) = packets::publish(&self.topic(0), self.payload_bytes, self.qos);
         message.len() as u64
     }
 
-    /// What subscribers count: bytes of messages, or messages.
+    /// The amount that a subscriber counts per message: its size at QoS 0, otherwise 1.
     fn counted_len(&self) -> u64 {
         match self.qos {
             Qos::AtMostOnce => self.message_len(),
@@ -225,7 +224,7 @@ impl Flow {
         }
     }
 
-    /// Deliveries that may be outstanding.
+    /// Maximum outstanding deliveries over all subscribers.
     fn outstanding(&self) -> u64 {
         let subscribers = self.subscribers as u64;
         match self.qos {
@@ -243,7 +242,7 @@ impl Flow {
 }
 
 /// # Errors
-/// Brokers would not take `topic` to publish to, or not all of them.
+/// `topic` is not a topic name that all brokers accept.
 fn check_topic(topic: &str) -> Result<()> {
     ensure!(
         topic.len() <= MAX_TOPIC_BYTES && !topic.contains(['+', '#', '\0']),
@@ -287,7 +286,7 @@ mod tests {
     #[test]
     fn what_is_outstanding_has_a_bound() {
         let outstanding = |subscribers, qos| flow(1, subscribers, qos).outstanding();
-        // Two bytes before the topic with its own length, and the payload.
+        // Fixed header, topic length, topic and payload.
         let len = 2 + 2 + "t/00000".len() as u64 + 64;
         assert_eq!(outstanding(1, Qos::AtMostOnce), WINDOW_BYTES / len);
         assert_eq!(outstanding(1000, Qos::AtMostOnce), MAX_OUTSTANDING_BYTES / len);

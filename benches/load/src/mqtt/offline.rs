@@ -1,4 +1,4 @@
-//! Sessions whose clients are away, and one message for all of them.
+//! Offline sessions benchmark: one message is queued for many disconnected clients, which then reconnect.
 
 use std::time::{Duration, Instant};
 
@@ -18,21 +18,21 @@ use crate::units::thousands;
 const QOS: Qos = Qos::AtLeastOnce;
 const PAYLOAD_BYTES: usize = 64;
 
-/// Each has two filters of its own, and one that all have.
+/// Measures persistent sessions, each with two private filters and one filter common to all.
 #[derive(Clone, Debug)]
 pub struct Offline {
     pub sessions: usize,
-    /// From when the message is published. The broker's memory is read at the end; then all clients come back.
+    /// Time to wait after the publish. The broker's memory is then sampled, and all clients reconnect.
     pub duration: Duration,
-    /// What the topics begin with.
+    /// Topic prefix.
     pub topic: String,
 }
 
 impl Offline {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The broker refuses a client, or one does not get the message.
+    /// The broker refuses a client, or a client does not get the message.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         check_topic(&self.topic)?;
         let done = self.measure(target, progress);
@@ -91,7 +91,7 @@ impl Offline {
         client.await_packet("PUBACK", |packet| (packet == Packet::PubAck(1)).then_some(()))
     }
 
-    /// Each client connects, says something, hears what it waits for, and goes.
+    /// Connects each session's client in batches, calls `send` and then `receive` on it, and disconnects.
     fn visit(
         &self,
         target: &Target,
@@ -117,7 +117,7 @@ impl Offline {
         Ok(())
     }
 
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         format!("{} offline sessions", thousands(self.sessions as u64))

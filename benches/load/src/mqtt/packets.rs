@@ -1,24 +1,24 @@
-//! MQTT 3.1.1, as much as a load generator needs: packets to write, and a scanner for what a broker sends.
+//! A minimal MQTT 3.1.1 codec: encoders for client packets and a scanner for broker packets.
 
 use anyhow::{Result, bail, ensure};
 
 use crate::address::Login;
 
-/// What a broker sends, mostly with a packet id. Who measures needs no topic and no payload.
+/// A broker packet, usually with its packet ID. Benchmarks need neither topic nor payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packet {
-    /// With the return code.
+    /// Holds the return code.
     ConnAck(u8),
     Publish(Qos, u16),
     PubAck(u16),
     PubRec(u16),
     PubRel(u16),
     PubComp(u16),
-    /// With the return code of the one filter.
+    /// Holds the return code of the only filter.
     SubAck(u8),
 }
 
-/// How sure a delivery is.
+/// Delivery guarantee of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Qos {
     AtMostOnce = 0,
@@ -26,10 +26,10 @@ pub enum Qos {
     ExactlyOnce = 2,
 }
 
-/// Reads `0`, `1` or `2`.
+/// Parses `0`, `1` or `2`.
 ///
 /// # Errors
-/// `text` is none of them.
+/// `text` is anything else.
 pub fn parse_qos(text: &str) -> Result<Qos> {
     Ok(match text {
         "0" => Qos::AtMostOnce,
@@ -39,7 +39,7 @@ pub fn parse_qos(text: &str) -> Result<Qos> {
     })
 }
 
-/// Answers to a packet with an id: the first byte on the wire.
+/// PUBACK, PUBREC, PUBREL or PUBCOMP; the value is the packet's first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     Ack = 0x40,
@@ -51,15 +51,15 @@ pub enum Answer {
 /// The largest packet that is accepted, in bytes.
 const MAX_BYTES: usize = 64 << 20;
 
-/// Scans the first packet of `buf`: the packet and the bytes it took, or `None` if it is not whole yet.
+/// Scans the first packet of `buf` and returns it with its size, or `None` if it is incomplete.
 ///
 /// # Errors
-/// `buf` does not begin with what an MQTT broker sends.
+/// `buf` does not start with a valid broker packet.
 pub fn scan(buf: &[u8]) -> Result<Option<(Packet, usize)>> {
     let Some(&first) = buf.first() else {
         return Ok(None);
     };
-    // Before its length: what speaks another protocol is found out at once.
+    // Check the type before the length, so that a server with another protocol is detected immediately.
     ensure!(
         matches!(first, 0x20 | 0x30..=0x35 | 0x38..=0x3D | 0x40 | 0x50 | 0x62 | 0x70 | 0x90),
         "unexpected MQTT packet: first byte {first:#04x}"
@@ -87,7 +87,7 @@ pub fn scan(buf: &[u8]) -> Result<Option<(Packet, usize)>> {
     Ok(Some((packet, end)))
 }
 
-/// The length and the bytes that it took: up to four, the lowest seven bits first.
+/// Decodes the remaining length, and returns it with its encoded size (up to four bytes).
 fn remaining_length(buf: &[u8]) -> Result<Option<(usize, usize)>> {
     let mut len = 0;
     for (place, &byte) in buf.iter().take(4).enumerate() {
@@ -101,7 +101,7 @@ fn remaining_length(buf: &[u8]) -> Result<Option<(usize, usize)>> {
     Ok(None)
 }
 
-/// `None`: it has no room for what it should hold.
+/// Returns `None` if the packet is too short for its topic or packet ID.
 fn scan_publish(first: u8, body: &[u8]) -> Option<Packet> {
     let (topic_len, rest) = body.split_first_chunk()?;
     let after_topic = rest.get(usize::from(u16::from_be_bytes(*topic_len))..)?;
@@ -114,17 +114,17 @@ fn scan_publish(first: u8, body: &[u8]) -> Option<Packet> {
     Some(Packet::Publish(qos, u16::from_be_bytes(*id)))
 }
 
-/// What becomes of a session with its connection: the flag of CONNECT.
+/// The Clean Session flag of CONNECT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Session {
     Kept = 0,
-    /// One that was kept is gone as well.
+    /// Also discards an existing persistent session.
     Clean = 0x02,
 }
 
 pub const DISCONNECT: [u8; 2] = [0xE0, 0];
 
-/// CONNECT, without a keepalive: nobody has to ask an idle connection.
+/// Encodes a CONNECT with keep-alive disabled, so that idle connections need no pings.
 #[must_use]
 pub fn connect(client_id: &str, login: &Login, session: Session) -> Vec<u8> {
     const PASSWORD: u8 = 0x40;
@@ -144,7 +144,7 @@ pub fn connect(client_id: &str, login: &Login, session: Session) -> Vec<u8> {
     packet(0x10, &body)
 }
 
-/// SUBSCRIBE with one filter.
+/// Encodes a SUBSCRIBE with one filter.
 #[must_use]
 pub fn subscribe(filter: &str, qos: Qos) -> Vec<u8> {
     let mut body = vec![0, 1];
@@ -153,7 +153,7 @@ pub fn subscribe(filter: &str, qos: Qos) -> Vec<u8> {
     packet(0x82, &body)
 }
 
-/// PUBLISH, and where its packet id stands if it has one.
+/// Encodes a PUBLISH, and returns it with the offset of its packet ID, if it has one.
 #[must_use]
 pub fn publish(topic: &str, payload_bytes: usize, qos: Qos) -> (Vec<u8>, Option<usize>) {
     let mut body = Vec::with_capacity(topic.len() + payload_bytes + 4);
@@ -168,14 +168,14 @@ pub fn publish(topic: &str, payload_bytes: usize, qos: Qos) -> (Vec<u8>, Option<
     (packet, id_at)
 }
 
-/// An acknowledgement, or what goes on with one.
+/// Encodes a packet of the QoS 1 or 2 acknowledgement flow.
 #[must_use]
 pub fn answer(kind: Answer, id: u16) -> [u8; 4] {
     let [high, low] = id.to_be_bytes();
     [kind as u8, 2, high, low]
 }
 
-/// Lengths are checked where texts come from: the command line's are short.
+/// Appends a length-prefixed string. All strings come from the command line and are short enough.
 #[allow(clippy::cast_possible_truncation)]
 fn put_text(body: &mut Vec<u8>, text: &str) {
     body.extend_from_slice(&(text.len() as u16).to_be_bytes());
@@ -186,7 +186,7 @@ fn packet(first: u8, body: &[u8]) -> Vec<u8> {
     let mut packet = vec![first];
     let mut rest = body.len();
     loop {
-        // A remainder of 128 is seven bits.
+        // The remainder is below 128, so it fits a `u8`.
         #[allow(clippy::cast_possible_truncation)]
         let bits = (rest % 128) as u8;
         rest /= 128;

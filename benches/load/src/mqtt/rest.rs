@@ -1,11 +1,11 @@
-//! How often to look.
+//! Adaptive delay between socket polls, for clients that acknowledge.
 
 use std::time::Duration;
 
 use crate::mqtt::LONGEST_REST;
 
-/// Pause between two looks at the sockets, so that a look finds several packets; none while a broker that has sent a
-/// window of them would have to wait for us.
+/// Delay between polls, so that each poll finds several packets. It drops to zero when a poll finds over half a window, because
+/// the broker would otherwise wait for acknowledgements.
 #[derive(Debug)]
 pub struct Rest {
     pub time: Duration,
@@ -14,10 +14,10 @@ pub struct Rest {
 
 impl Rest {
     const SHORTEST: Duration = Duration::from_micros(50);
-    /// A look costs more the more sockets there are: so much longer may it take until the next.
+    /// Maximum delay per socket: a poll costs more with more sockets, so it should run less often.
     const LONGEST_A_SOCKET: Duration = Duration::from_millis(1);
 
-    /// Between looks at so many.
+    /// Creates the delay for polling this many sockets.
     #[must_use]
     pub fn among(sockets: usize) -> Self {
         let sockets = u32::try_from(sockets).unwrap_or(u32::MAX);
@@ -27,7 +27,7 @@ impl Rest {
         }
     }
 
-    /// `sockets` had `messages`, of at most `window` each.
+    /// Adapts the delay after a poll found `messages` on `sockets` sockets, each with an in-flight limit of `window`.
     pub fn adapt(&mut self, messages: u64, sockets: u64, window: u64) {
         let each = messages / sockets.max(1);
         if each * 4 < window {

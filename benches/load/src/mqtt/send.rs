@@ -1,4 +1,4 @@
-//! Publishers.
+//! MQTT publishers.
 
 use std::time::{Duration, Instant};
 
@@ -12,21 +12,21 @@ use crate::mqtt::{Client, Flow};
 use crate::poll::nap;
 use crate::publish::Stop;
 
-/// A client that publishes one message again and again.
+/// A client that publishes the same message repeatedly.
 #[derive(Debug)]
 pub struct Sender {
     client: Client,
     message: Vec<u8>,
-    /// Where its packet id stands, if it is acknowledged.
+    /// Offset of the packet ID in `message`; `None` at QoS 0.
     id_at: Option<usize>,
     window: u64,
-    /// Messages of one write, at most.
+    /// Maximum messages per write.
     batch: u64,
     sent: u64,
     acknowledged: u64,
 }
 
-/// Writes that make up what may be outstanding, at least: so that the next can be on its way meanwhile.
+/// Minimum number of writes that a full window is split into, so that several are in flight.
 const BATCHES: u64 = 4;
 
 impl Sender {
@@ -49,11 +49,11 @@ impl Sender {
         }
     }
 
-    /// Publishes until it is time. How many messages that were: without acknowledgements, the broker may still have to
-    /// read the last ones, for as long as this is not dropped.
+    /// Publishes until `stop` and returns the number of messages sent. At QoS 0 the broker may not have read them all yet, so
+    /// keep the sender alive until they are delivered.
     ///
     /// # Errors
-    /// The broker closes the connection, or acknowledges or delivers nothing any more.
+    /// The broker closes the connection, or stops acknowledging or delivering.
     pub fn run(&mut self, stop: Stop, gauge: &Gauge) -> Result<u64> {
         let (limit, time) = match stop {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
@@ -67,7 +67,7 @@ impl Sender {
         Ok(self.sent)
     }
 
-    /// Without acknowledgements.
+    /// Publishes at QoS 0.
     fn pour(&mut self, limit: u64, time: Duration, gauge: &Gauge) -> Result<()> {
         let started = Instant::now();
         let len = self.message.len();
@@ -82,8 +82,8 @@ impl Sender {
         Ok(())
     }
 
-    /// With acknowledgements: at most a window of messages waits for them. What they make room for goes out at once,
-    /// and with it TCP's own acknowledgement: a broker without `TCP_NODELAY` keeps its next packets until that comes.
+    /// Publishes at QoS 1 or 2, with at most `window` messages unacknowledged. Freed slots are refilled immediately, which also
+    /// sends the TCP ACK that a broker without `TCP_NODELAY` waits for before its next packets.
     fn hand_over(&mut self, limit: u64, time: Duration, gauge: &Gauge, id_at: usize) -> Result<()> {
         self.client.stream.set_read_timeout(Some(PATIENCE))?;
         let started = Instant::now();
@@ -111,7 +111,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Lays out as many messages as the window has room for, and one write. Answers how many.
+    /// Appends as many messages as the window and one batch allow, and returns their number.
     fn append(&mut self, limit: u64, id_at: usize, out: &mut Vec<u8>) -> u64 {
         let room = self.window - (self.sent - self.acknowledged);
         let count = room.min(self.batch).min(limit - self.sent);
@@ -124,7 +124,7 @@ impl Sender {
         count
     }
 
-    /// Takes the answers that are there, or waits for the first.
+    /// Processes the available acknowledgements, blocking until data arrives. Appends PUBRELs to `out`.
     fn read(&mut self, out: &mut Vec<u8>) -> Result<()> {
         let acknowledged = &mut self.acknowledged;
         self.client.read(|packet| {
@@ -143,9 +143,9 @@ impl Sender {
     }
 }
 
-/// Ids go round from 1 to 65,535. No window is larger, so that no two messages under way have the same.
+/// Packet IDs cycle from 1 to 65,535. No window is larger, so in-flight IDs are unique.
 fn packet_id(number: u64) -> u16 {
-    // A remainder of 65,535, and one more, has 16 bits.
+    // The result is at most 65,535, so it fits a `u16`.
     #[allow(clippy::cast_possible_truncation)]
     let id = (number % u64::from(u16::MAX) + 1) as u16;
     id

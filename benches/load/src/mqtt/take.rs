@@ -1,4 +1,4 @@
-//! Subscribers that acknowledge.
+//! MQTT subscribers for QoS 1 and 2.
 
 use anyhow::Result;
 
@@ -8,8 +8,8 @@ use crate::mqtt::Client;
 use crate::mqtt::packets::{self, Answer, Packet, Qos};
 use crate::receive::Received;
 
-/// Acknowledges and counts what `subscribers` receive until all has arrived, or nothing more comes. What is received
-/// is a number of messages for each.
+/// Acknowledges and counts deliveries until everything has arrived or deliveries stall. The result counts messages per
+/// subscriber.
 ///
 /// # Errors
 /// The broker closed a connection.
@@ -24,7 +24,7 @@ pub fn acknowledge(subscribers: &mut [Client], window: u16, gauge: &Gauge) -> Re
     )
 }
 
-/// Reads once and answers everything by one write. A message of QoS 2 counts when the broker has let go of it.
+/// Reads once and sends all acknowledgements in one write. A QoS 2 message is counted at its PUBREL.
 fn take(subscriber: &mut Client, out: &mut Vec<u8>) -> Result<u64> {
     let mut messages = 0;
     subscriber.read(|packet| {

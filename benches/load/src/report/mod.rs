@@ -1,4 +1,4 @@
-//! What a run measured, as text and as JSON.
+//! The results of a run, printed as text or JSON.
 
 mod text;
 
@@ -8,33 +8,33 @@ use serde::Serialize;
 
 use crate::units::thousands;
 
-/// One run. Times are in the unit their name ends with, sizes in bytes.
+/// The results of one run. Times are in the unit that their name ends with, and sizes are in bytes.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
-    /// What was done, for people.
+    /// Human-readable description of the benchmark.
     pub work: String,
     pub payload_bytes: usize,
-    /// Subscriptions that were there besides.
+    /// Number of background subscriptions.
     pub extra_subscriptions: usize,
-    /// What is counted.
+    /// The unit of `count` and of the rates.
     pub unit: Unit,
-    /// How many came.
+    /// Number of units completed.
     pub count: u64,
     pub seconds: f64,
     pub per_second: f64,
-    /// Payload only.
+    /// Counts payload bytes only.
     pub megabytes_per_second: f64,
-    /// Messages published; nothing if others publish.
+    /// Messages published; 0 with external publishers.
     pub published: u64,
     pub lost: u64,
-    /// What came more often than it was sent.
+    /// Units received beyond the expected number.
     pub surplus: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broker: Option<BrokerUse>,
     pub generator: GeneratorUse,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Latency>,
-    /// How late the generator itself sent: included in the latency.
+    /// Delay between scheduled and actual send times. It is included in `latency`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub send_delay: Option<Latency>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,50 +47,50 @@ pub struct Report {
     pub gap: Option<Gap>,
 }
 
-/// What the numbers of a run count.
+/// The unit that a run counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
-    /// A message at a subscriber.
+    /// A message delivered to a subscriber.
     #[default]
     Delivery,
-    /// A message taken by the server.
+    /// A message accepted by the server.
     Message,
     /// A request that was answered.
     Request,
     /// An open connection.
     Connection,
-    /// A stream that is there.
+    /// An idle stream.
     Stream,
-    /// A queue that is there.
+    /// An idle queue.
     Queue,
-    /// A session that has got its message.
+    /// A session that received its queued message.
     Session,
 }
 
-/// What the broker used during the run.
+/// The broker's resource use during the run.
 #[derive(Clone, Debug, Serialize)]
 pub struct BrokerUse {
-    /// Its processes. All else is of all of them together.
+    /// Number of broker processes. The other fields are totals over them.
     pub nodes: u64,
     pub cpu_ns_each: f64,
-    /// CPU seconds a second.
+    /// CPU seconds per second.
     pub cores: f64,
     pub resident_bytes: u64,
-    /// Written to disks, for each unit; `None` where the system does not say.
+    /// Bytes written to disk per unit; `None` if `/proc` does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written_bytes_each: Option<f64>,
 }
 
-/// What the generator used during the run.
+/// The generator's resource use during the run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct GeneratorUse {
     pub cpu_ns_each: f64,
-    /// CPU seconds a second.
+    /// CPU seconds per second.
     pub cores: f64,
 }
 
-/// Percentiles.
+/// Latency percentiles.
 #[derive(Clone, Debug, Serialize)]
 pub struct Latency {
     pub samples: u64,
@@ -102,54 +102,54 @@ pub struct Latency {
     pub max_ns: u64,
 }
 
-/// Idle connections, queues or sessions, or messages that wait.
+/// Results for idle connections, queues or sessions, or for a backlog of messages.
 #[derive(Clone, Debug, Serialize)]
 pub struct Idle {
     pub opened: u64,
-    /// Still open at the end.
+    /// Number still open at the end.
     pub held: u64,
     pub open_seconds: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resident_bytes_each: Option<f64>,
 }
 
-/// Messages that the server said it did not take. They are among the lost ones.
+/// Publishes that the server refused. They are included in `lost`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Refused {
     pub count: u64,
-    /// What it said first.
+    /// The first error message.
     pub first: String,
-    /// When the first and the last of them were due, from the beginning.
+    /// Scheduled send time of the first refused message, from the start of the run; `to_seconds` is that of the last.
     pub from_seconds: f64,
     pub to_seconds: f64,
 }
 
-/// Streams that were made for the run.
+/// Statistics of stream creation.
 #[derive(Clone, Debug, Serialize)]
 pub struct Streams {
     pub created: u64,
     pub create_seconds: f64,
-    /// How often some were refused for the moment, and asked for again.
+    /// Number of back-offs after a creation failed temporarily.
     pub put_off: u64,
 }
 
-/// A broker that did not answer for a while.
+/// The outage during a failover.
 #[derive(Clone, Debug, Serialize)]
 pub struct Gap {
     /// The longest time between two acknowledgements.
     pub longest_ns: u64,
-    /// How often a message was sent once more.
+    /// Number of retransmissions.
     pub sent_again: u64,
 }
 
 impl Report {
-    /// Messages were published at a fixed rate and acknowledged: how many were not is a measure like others.
+    /// Whether this run published to streams at a fixed rate. Loss is then a result, not a failure.
     #[must_use]
     pub fn is_paced_publishing(&self) -> bool {
         self.unit == Unit::Message && self.send_delay.is_some()
     }
 
-    /// How many came in a second says something about the broker.
+    /// Whether the run was at full speed, so that its rate is meaningful.
     #[must_use]
     pub fn is_about_speed(&self) -> bool {
         let is_as_fast_as_can_be = self.send_delay.is_none() && self.gap.is_none();
@@ -161,7 +161,7 @@ impl Report {
     }
 
     /// # Errors
-    /// Not exactly what was sent came.
+    /// Messages were lost or duplicated.
     pub fn check(&self) -> Result<()> {
         let all = thousands(self.count.saturating_sub(self.surplus) + self.lost);
         ensure!(
@@ -182,7 +182,7 @@ impl Report {
 
 #[allow(clippy::cast_precision_loss, reason = "printed with three digits")]
 impl BrokerUse {
-    /// Of a core.
+    /// Average CPU use per node, in percent of one core.
     #[must_use]
     pub fn cpu_percent_a_node(&self) -> f64 {
         self.cores * 100.0 / self.nodes.max(1) as f64
@@ -195,7 +195,7 @@ impl BrokerUse {
 }
 
 impl Latency {
-    /// Reads the percentiles off a histogram of nanoseconds.
+    /// Computes the percentiles of a histogram of nanoseconds.
     #[must_use]
     pub fn of(histogram: &Histogram<u64>) -> Self {
         Self {
@@ -210,7 +210,7 @@ impl Latency {
     }
 }
 
-/// A histogram of nanoseconds, up to a minute, with three digits.
+/// Creates a histogram for up to one minute in nanoseconds, with three significant digits.
 ///
 /// # Errors
 /// Never, as these bounds are valid.

@@ -1,4 +1,4 @@
-//! A report as people read it.
+//! Formats a report as text.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -1,4 +1,4 @@
-//! Requests to the server's stream API.
+//! A client for the JetStream API.
 
 use std::collections::VecDeque;
 use std::io::Write as _;
@@ -13,24 +13,24 @@ use crate::connection::Connection;
 use crate::frames::{Frame, Message};
 use crate::poll::nap;
 
-/// A connection for requests.
+/// A connection and its reply inbox.
 pub struct Api {
     connection: Connection,
     inbox: String,
 }
 
-/// Requests under way at once.
+/// Maximum requests in flight.
 const OUTSTANDING: usize = 100;
-/// For so long it may be that nothing can be done,
+/// Retries of temporary errors stop after this long without a successful response.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// and so long it is left alone then.
+/// Delay before retrying after a temporary error.
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl Api {
     /// # Errors
     /// The server cannot be reached, or refuses.
     pub fn connect(address: &Address) -> Result<Self> {
-        // An answer that came too late for an earlier connection must not meet this one.
+        // A unique inbox keeps late responses to an earlier connection from reaching this one.
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Relaxed);
         let inbox = format!("_INBOX.api.{}-{number}", std::process::id());
@@ -38,15 +38,15 @@ impl Api {
         Ok(Self { connection, inbox })
     }
 
-    /// Gives up an answer that takes longer than `patience`.
+    /// Sets the response timeout.
     pub fn limit(&mut self, patience: Duration) -> Result<()> {
         Ok(self.connection.stream.set_read_timeout(Some(patience))?)
     }
 
-    /// Asks and awaits the answer.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
-    /// The answer is an error, or none comes.
+    /// The response is an error, or does not arrive.
     pub fn request(&mut self, subject: &str, body: &Value) -> Result<Value> {
         let mut answer = None;
         self.ask(&[(subject.to_owned(), body.clone())], |payload| {
@@ -56,8 +56,7 @@ impl Api {
         answer.context("no response")
     }
 
-    /// Asks much, of which some is under way at any time, and awaits all answers; how many times it was told to come
-    /// back later.
+    /// Pipelines `requests` and waits for all responses. Returns the number of back-offs after temporary errors.
     ///
     /// # Errors
     /// As [`Self::request`].
@@ -65,7 +64,7 @@ impl Api {
         self.ask(requests, |_| Ok(()))
     }
 
-    /// What cannot be done now is asked again.
+    /// Pipelines `requests`, passes each response to `each`, and retries after temporary errors.
     fn ask(
         &mut self,
         requests: &[(String, Value)],
@@ -121,7 +120,7 @@ impl Api {
             .context("connection lost")
     }
 
-    /// Waits, and hands out the answers that come.
+    /// Blocks for one read and calls `each` for every response.
     fn read(&mut self, mut each: impl FnMut(&Message<'_>) -> Result<()>) -> Result<()> {
         let Connection { stream, input } = &mut self.connection;
         input
@@ -138,22 +137,22 @@ impl Api {
     }
 }
 
-/// Which request is answered on `inbox`.
+/// Extracts the request index from a reply subject.
 fn index(inbox: &[u8]) -> Option<usize> {
     let digits = inbox.rsplit(|&byte| byte == b'.').next()?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// An error may be that nobody leads, or listens, at the moment.
+/// Whether an error is temporary: a 503, because there is currently no leader or responder.
 fn is_for_now(message: &Message<'_>) -> bool {
     let answer: Value = serde_json::from_slice(message.payload).unwrap_or_default();
     answer["error"]["code"] == 503 || message.header.starts_with(b"NATS/1.0 503")
 }
 
-/// What an answer begins with tells whether it is an error.
+/// Checks a response for an error status or a JSON `error` near its start.
 ///
 /// # Errors
-/// It is one.
+/// The response is an error.
 pub fn refuse_error(header: &[u8], payload: &[u8]) -> Result<()> {
     const LOOK_BYTES: usize = 128;
     if header.len() >= 10 && header[9] != b'1' && header.starts_with(b"NATS/1.0 ") {

@@ -1,4 +1,4 @@
-//! A connection that writes requests and reads their answers, without ever waiting for its socket.
+//! A non-blocking connection that pipelines requests and reads their responses.
 
 use std::io::{ErrorKind, Write as _};
 
@@ -10,14 +10,14 @@ use crate::connection::Connection;
 use crate::frames::{Frame, Message};
 use crate::poll::{Interest, Poll};
 
-/// Requests are told apart by the last digits of their inbox.
+/// A requesting connection. Responses are matched by the request number at the end of the reply subject.
 pub struct Asker {
     connection: Connection,
-    /// Its place in the poll.
+    /// Token of this socket in the [`Poll`].
     index: usize,
-    /// What stands between the subject and the number: the inbox.
+    /// The reply subject up to the request number.
     inbox: Vec<u8>,
-    /// What stands behind the number: the size and the body.
+    /// The rest of a request after its number: the size and the body.
     tail: Vec<u8>,
     out: Vec<u8>,
     is_clogged: bool,
@@ -25,13 +25,13 @@ pub struct Asker {
 
 const NUMBER_DIGITS: usize = 10;
 
-/// What a request to `subject` begins with.
+/// Encodes the start of a request to `subject`.
 pub fn head(subject: &str) -> Vec<u8> {
     format!("PUB {subject} ").into_bytes()
 }
 
 impl Asker {
-    /// Connection `index`, whose requests have bodies of `body_bytes`.
+    /// Opens connection `index`, whose requests have bodies of `body_bytes`.
     pub fn connect(target: &Target, index: usize, body_bytes: usize, poll: &Poll) -> Result<Self> {
         let inbox = format!("_INBOX.{}.{index}", std::process::id());
         let connection = subscribed(target, index, &format!("{inbox}.*"))?;
@@ -50,7 +50,7 @@ impl Asker {
         })
     }
 
-    /// Lays out a request for the next write.
+    /// Buffers a request for the next write.
     pub fn append(&mut self, head: &[u8], number: u64) {
         self.out.extend_from_slice(head);
         self.out.extend_from_slice(&self.inbox);
@@ -58,7 +58,7 @@ impl Asker {
         self.out.extend_from_slice(&self.tail);
     }
 
-    /// Hands out the answers that are there.
+    /// Reads without blocking and calls `each` for every response.
     pub fn read(&mut self, mut each: impl FnMut(&Message<'_>) -> Result<()>) -> Result<()> {
         let Connection { stream, input } = &mut self.connection;
         match input.fill(&*stream) {
@@ -83,7 +83,7 @@ impl Asker {
         !self.out.is_empty()
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much as the socket accepts, and polls for writability if data remains.
     pub fn write(&mut self, poll: &Poll) -> Result<()> {
         let stream = &self.connection.stream;
         let mut at = 0;
@@ -115,7 +115,7 @@ fn digits(number: u64) -> [u8; NUMBER_DIGITS] {
     let mut digits = [b'0'; NUMBER_DIGITS];
     let mut rest = number;
     for digit in digits.iter_mut().rev() {
-        // A remainder of ten is one digit.
+        // The remainder is a single digit, so it fits a `u8`.
         #[allow(clippy::cast_possible_truncation)]
         let value = (rest % 10) as u8;
         *digit = b'0' + value;
@@ -124,18 +124,18 @@ fn digits(number: u64) -> [u8; NUMBER_DIGITS] {
     digits
 }
 
-/// Number of the request that is answered on `inbox`.
+/// Extracts the request number from a reply subject.
 pub fn number(inbox: &[u8]) -> Option<u64> {
     let digits = inbox.last_chunk::<NUMBER_DIGITS>()?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// Letters that do not compress much.
+/// Generates pseudorandom printable ASCII, which compresses poorly.
 fn noise(seed: u64) -> impl Iterator<Item = u8> {
     numbers(seed).map(|number| b' ' + number as u8 % 94)
 }
 
-/// Numbers below 2^32 in no order: xorshift64.
+/// Generates pseudorandom numbers below 2^32 with xorshift64.
 pub fn numbers(seed: u64) -> impl Iterator<Item = u64> {
     let mut x = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     std::iter::repeat_with(move || {

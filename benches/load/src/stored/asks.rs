@@ -1,4 +1,4 @@
-//! Connections that each keep so many requests under way: publishes that are acknowledged, or questions.
+//! Closed-loop load: each connection keeps a fixed number of acknowledged publishes or requests in flight.
 
 use std::time::{Duration, Instant};
 
@@ -16,18 +16,18 @@ use crate::stored::api::refuse_error;
 use crate::stored::asker::{Asker, head, numbers};
 use crate::units::whole_nanoseconds;
 
-/// Who asks what.
+/// Settings of a closed-loop run.
 pub struct Asks {
     pub connections: usize,
-    /// Requests that each has under way.
+    /// In-flight requests per connection.
     pub outstanding: usize,
     pub subjects: Subjects,
-    /// Subjects are picked by chance, and not in turn.
+    /// Pick subjects at random instead of round-robin.
     pub at_random: bool,
     pub body_bytes: usize,
 }
 
-/// What requests go to, in turn.
+/// The encoded request prefix of each subject.
 #[derive(Clone)]
 pub struct Subjects(Vec<Vec<u8>>);
 
@@ -40,25 +40,25 @@ impl Subjects {
         self.0.len()
     }
 
-    /// What a request begins with that is the `turn`th.
+    /// Returns the prefix for request number `turn`, round-robin.
     pub fn head(&self, turn: usize) -> &[u8] {
         &self.0[turn % self.0.len()]
     }
 }
 
-/// When to stop asking.
+/// The limits that end a run.
 #[derive(Clone, Copy)]
 struct End {
-    /// Requests of all connections.
+    /// Total requests over all connections.
     requests: u64,
     at: Option<Instant>,
 }
 
 impl Asks {
-    /// Asks until `stop` and fills in what that took.
+    /// Sends requests until `stop` and fills in the report.
     ///
     /// # Errors
-    /// An answer is an error, or missing.
+    /// A response is an error or missing.
     pub fn measure(
         &self,
         target: &Target,
@@ -88,7 +88,7 @@ impl Asks {
         meter.stop(ended, run.answered, report)
     }
 
-    /// Asks exactly so often.
+    /// Sends exactly `requests` requests, without measuring.
     ///
     /// # Errors
     /// As [`Self::measure`].
@@ -166,7 +166,7 @@ impl Run<'_> {
         Ok(last)
     }
 
-    /// Asks as much as may be under way.
+    /// Sends requests until the connection's window is full.
     fn top_up(&mut self, index: usize, end: End, now: Instant) -> Result<()> {
         let asker = &mut self.askers[index];
         if end.at.is_none_or(|at| now < at) {
@@ -179,7 +179,7 @@ impl Run<'_> {
     }
 }
 
-/// One that asks again when it is answered.
+/// A connection that sends a new request for each response.
 struct Closed {
     asker: Asker,
     number: u64,
@@ -194,7 +194,7 @@ impl Closed {
         Self {
             asker,
             number: 0,
-            // Those who ask the same do not go in step.
+            // Stagger the starting subjects, so that connections do not move in lockstep.
             next_subject: index * asks.subjects.len() / asks.connections,
             chance: Box::new(numbers(index as u64 + 1)),
             in_flight: 0,

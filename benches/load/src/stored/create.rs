@@ -1,4 +1,4 @@
-//! Streams and buckets are made.
+//! Creates the streams and buckets of a run.
 
 use std::time::Instant;
 
@@ -11,7 +11,6 @@ use crate::stored::api::Api;
 use crate::units::whole_nanoseconds;
 
 impl Stored {
-    /// Makes so many streams.
     pub(super) fn create_streams(&self, api: &mut Api, streams: usize, limits: Limits) -> Result<Streams> {
         ensure!(streams > 0, "at least one stream is required");
         let create = |at: usize, name: String, subject: String| {
@@ -43,7 +42,7 @@ impl Stored {
         })
     }
 
-    /// What a stream that is alone captures.
+    /// The subject filter of the stream, in a single-stream run.
     fn subject_of_one(&self) -> String {
         match self.work {
             Work::Publish { subjects: 2.., .. } => format!("{NAME}.*"),

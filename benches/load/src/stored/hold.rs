@@ -1,4 +1,4 @@
-//! Streams that nobody uses.
+//! Idle streams benchmark.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use crate::poll::{nap, nap_until};
 use crate::progress::{Progress, TICK};
 use crate::report::Report;
 
-/// Does nothing for `time` and fills in what `streams` streams cost meanwhile.
+/// Waits for `time` and reports the broker resources that the idle streams use.
 ///
 /// # Errors
-/// A process of the broker is gone.
+/// A broker process has exited.
 pub fn run(
     target: &Target,
     streams: usize,

@@ -1,5 +1,5 @@
-//! The node that leads a stream is killed while one publisher, connected to another node, sends one message at a time.
-//! How long is nothing acknowledged?
+//! Failover benchmark: kills a stream's leader while a publisher on another node sends one message at a time, and measures the
+//! longest gap between acknowledgements.
 
 use std::io::{ErrorKind, Write as _};
 use std::time::{Duration, Instant};
@@ -20,22 +20,22 @@ use crate::stored::api::{Api, refuse_error};
 use crate::stored::asker::number;
 use crate::units::whole_nanoseconds;
 
-/// How long all is well before.
+/// Publishing time before the kill.
 const BEFORE: Duration = Duration::from_secs(1);
-/// How often the publisher goes to another node when the lead comes to its own.
+/// Maximum attempts to connect the publisher to a node that stays a follower.
 const TRIES: usize = 5;
-/// A message is sent again when it is not acknowledged after so long,
+/// A message is resent if it is not acknowledged within this time.
 const RETRY: Duration = Duration::from_millis(250);
-/// or so long after it was refused.
+/// Delay before resending a refused message.
 const PAUSE: Duration = Duration::from_millis(10);
-/// A message that is not acknowledged for so long ends the run.
+/// The run fails if a message stays unacknowledged for this long.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Publishes, kills the stream's leader, publishes on for `time`, and fills in the longest time between two
-/// acknowledgements since.
+/// Publishes, kills the stream's leader, keeps publishing for `time`, and reports the longest gap between acknowledgements after
+/// the kill.
 ///
 /// # Errors
-/// The leader's process is not known, or the stream does not come back.
+/// The leader's process ID is unknown, or the stream does not recover.
 pub fn run(
     api: &mut Api,
     target: &Target,
@@ -43,15 +43,15 @@ pub fn run(
     progress: &Progress,
     report: &mut Report,
 ) -> Result<()> {
-    // Better known before anything is made.
+    // Fail early if the process IDs are missing.
     target.pid(0)?;
     let names: Result<Vec<String>> = target.addresses.iter().map(Connection::server_name).collect();
     let names = names?;
     progress.begin(&report.work, None);
-    // Of the broker one process goes, and with it what it used.
+    // The broker is not metered, because the killed process's usage would be lost.
     let meter = Meter::start(&[])?;
     let (mut publisher, leader) = apart(api, target, &names, report.payload_bytes, progress)?;
-    // The time that the question took is no gap.
+    // Publish once more, so that the time spent on the leader query does not count as a gap.
     publisher.publish_until(Instant::now(), progress)?;
     publisher.longest = Duration::ZERO;
     kill(target.pid(leader)?)?;
@@ -64,8 +64,8 @@ pub fn run(
     meter.stop(publisher.last_at, publisher.acknowledged, report)
 }
 
-/// A publisher that all is well for, and which node leads the stream: not the publisher's. While a stream is new, the lead may
-/// still move.
+/// Returns a warmed-up publisher on a follower, and the leader's index. Retries, because a new stream's leadership may still
+/// move.
 fn apart(
     api: &mut Api,
     target: &Target,
@@ -88,7 +88,7 @@ fn apart(
     bail!("leadership moved to the publisher's node {TRIES} times")
 }
 
-/// Which node leads the stream.
+/// Returns the index of the node that leads the stream.
 fn leader(api: &mut Api, names: &[String]) -> Result<usize> {
     let info = api.request(&format!("$JS.API.STREAM.INFO.{NAME}"), &json!({}))?;
     let leader = info["cluster"]["leader"]
@@ -145,7 +145,7 @@ impl Publisher {
         }
     }
 
-    /// Sends the next message until it is acknowledged.
+    /// Sends the next message, and resends it until it is acknowledged.
     fn publish(&mut self) -> Result<()> {
         let until = Instant::now() + PATIENCE;
         self.send()?;
@@ -168,7 +168,7 @@ impl Publisher {
         stream.write_all(&out).context("publisher connection lost")
     }
 
-    /// Whether the message is acknowledged, and not refused or silently gone.
+    /// Waits for the acknowledgement. Returns false on a refusal or a timeout.
     fn await_acknowledgement(&mut self) -> Result<bool> {
         let until = Instant::now() + RETRY;
         let expected = self.acknowledged;
@@ -188,7 +188,7 @@ impl Publisher {
             }
             input.drain(|frame| {
                 match frame {
-                    // Answers to earlier messages, which were sent more than once, say nothing new.
+                    // Ignore duplicate responses to earlier, resent messages.
                     Frame::Message(message) if number(message.subject) == Some(expected) => {
                         match refuse_error(message.header, message.payload) {
                             Ok(()) => is_there = true,

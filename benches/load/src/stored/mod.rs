@@ -1,4 +1,4 @@
-//! Work with streams: messages that the server keeps. Publishing counts what was acknowledged.
+//! JetStream benchmarks. Publishing counts only acknowledged messages.
 
 pub(crate) mod api;
 mod asker;
@@ -27,23 +27,23 @@ use crate::stored::asks::{Asks, Subjects};
 use crate::stored::paced::Paced;
 use crate::units::{parse_bytes, parse_duration};
 
-/// What is done with streams.
+/// A benchmark on streams or a key-value bucket.
 #[derive(Clone, Debug)]
 pub struct Stored {
     pub work: Work,
     pub payload_bytes: usize,
-    /// Streams that are held in memory by the server.
+    /// Use memory storage instead of files.
     pub in_memory: bool,
-    /// Nodes of the cluster that keep it.
+    /// Number of replicas of each stream.
     pub replicas: u8,
-    /// For publishing, asking and holding; the others end when all was received.
+    /// Ignored by `Replay` and `Pull`, which end when all messages are received.
     pub stop: Stop,
 }
 
-/// The kinds of work.
+/// The operation to measure.
 #[derive(Clone, Debug)]
 pub enum Work {
-    /// Publishers to so many streams in turn, or to so many subjects of one stream.
+    /// Publish round-robin to `streams` streams, or to `subjects` subjects of one stream.
     Publish {
         publishers: usize,
         drive: Drive,
@@ -51,31 +51,31 @@ pub enum Work {
         subjects: usize,
         limits: Limits,
     },
-    /// Clients that put values of a bucket, each with so many under way, over so many keys: in turn or at random.
+    /// Put values into a bucket, with `outstanding` in flight per client. Keys are chosen round-robin or at random.
     Put {
         clients: usize,
         outstanding: usize,
         keys: usize,
         at_random: bool,
     },
-    /// Clients that get them.
+    /// Get values from a bucket.
     Get { clients: usize, keys: usize },
-    /// One client reads a stream of so many messages from its beginning, in order.
+    /// One client reads a preloaded stream in order from its start.
     Replay { messages: u64 },
     /// Clients share a consumer, pull batches of 100 and acknowledge each message.
     Pull { clients: usize, messages: u64 },
-    /// So many streams, and nobody who uses them.
+    /// Create streams and leave them idle.
     Hold { streams: usize },
     /// One publisher, one message at a time, while the process of the stream's leader is killed.
     KillLeader,
 }
 
-/// What makes publishers send the next message.
+/// The pacing of publishers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drive {
-    /// Acknowledgements: each publisher has so many messages under way.
+    /// Closed loop: each publisher keeps this many messages in flight.
     Outstanding(usize),
-    /// The clock: so many messages a second of all publishers.
+    /// Open loop: this many messages per second, over all publishers.
     Rate(u64),
 }
 
@@ -93,20 +93,20 @@ pub struct Limits {
     pub unlimited: usize,
 }
 
-/// Name of the stream, of the bucket, and what subjects begin with.
+/// Name of the stream and the bucket, and the subject prefix.
 const NAME: &str = "bench";
 const CONSUMER: &str = "bench";
-/// What creating many streams leaves to do is no part of using them.
+/// Pause after creating many streams, to keep the broker's follow-up work out of the measurement.
 const SETTLE: Duration = Duration::from_secs(3);
-/// How a stream that is read is written before.
+/// Number of connections that preload a stream for the read benchmarks.
 const FILLERS: usize = 4;
 const FILL_OUTSTANDING: usize = 500;
 
 impl Stored {
-    /// Runs it once.
+    /// Runs the benchmark once.
     ///
     /// # Errors
-    /// The server refuses something, closes a connection, or does not answer.
+    /// The server refuses a request, closes a connection, or does not respond.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         let mut api = Api::connect(target.address(0))?;
         let mut report = Report {
@@ -147,7 +147,7 @@ impl Stored {
             }
             Work::Get { clients, keys } => {
                 self.create_bucket(&mut api)?;
-                // One connection, so that each key comes once.
+                // Use one connection, so that each key is written exactly once.
                 self.fill(target, 1, put_subjects(keys), keys as u64)?;
                 report.unit = Unit::Request;
                 let subjects = (0..keys).map(|key| format!("$JS.API.DIRECT.GET.KV_{NAME}.$KV.{NAME}.{key}"));
@@ -211,7 +211,7 @@ impl Stored {
         }
     }
 
-    /// For work that ends after a time only.
+    /// Returns the run's duration, for benchmarks that cannot stop after a message count.
     fn time(&self) -> Result<Duration> {
         match self.stop {
             Stop::After(time) => Ok(time),
@@ -229,7 +229,7 @@ impl Stored {
         }
     }
 
-    /// A stream with so many messages.
+    /// Creates a stream and preloads it with `messages` messages.
     fn prepare(&self, target: &Target, api: &mut Api, messages: u64) -> Result<()> {
         self.create_streams(api, 1, Limits::default())?;
         self.fill(target, FILLERS, Subjects::new([NAME.to_owned()]), messages)
@@ -249,7 +249,7 @@ fn put_subjects(keys: usize) -> Subjects {
     Subjects::new((0..keys).map(|key| format!("$KV.{NAME}.{key}")))
 }
 
-/// Connection `index`, which gets messages on `inbox`.
+/// Opens connection `index` and subscribes it to `inbox`.
 fn subscribed(target: &Target, index: usize, inbox: &str) -> Result<Connection> {
     let mut connection = Connection::open(target.address(index), format!("SUB {inbox} 1\r\n").as_bytes())?;
     connection.input.grow(crate::input::LISTEN_BYTES);

@@ -1,5 +1,5 @@
-//! Publishing at a fixed rate. The load is an open loop: each message has a time at which it is due, whatever became of
-//! those before, and how long its acknowledgement took counts from then.
+//! Publishing at a fixed rate, as an open loop: each message has a scheduled send time, independent of earlier messages, and its
+//! acknowledgement latency counts from that time.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
@@ -20,21 +20,21 @@ use crate::stored::asker::{Asker, number};
 use crate::stored::asks::Subjects;
 use crate::units::whole_nanoseconds;
 
-/// Who publishes what how often.
+/// Settings of an open-loop run.
 pub struct Paced {
     pub publishers: usize,
-    /// Messages a second of all publishers, who take turns, as do the subjects.
+    /// Messages per second over all publishers. Publishers and subjects are used round-robin.
     pub rate: u64,
     pub subjects: Subjects,
     pub body_bytes: usize,
 }
 
-/// A look at the sockets this often is sharp enough. To be woken for each message would cost more than the message.
+/// Polling at this interval is precise enough, and cheaper than a wake-up per message.
 const TICK: Duration = Duration::from_micros(50);
 
 impl Paced {
-    /// Publishes until `stop`, waits for the acknowledgements, and fills in what that took. What is refused, or not
-    /// acknowledged in the end, is lost.
+    /// Publishes until `stop`, waits for the acknowledgements, and fills in the report. Refused and unacknowledged messages
+    /// count as lost.
     ///
     /// # Errors
     /// A connection cannot be opened, or breaks.
@@ -46,7 +46,7 @@ impl Paced {
         report: &mut Report,
     ) -> Result<()> {
         ensure!(self.publishers > 0 && self.rate > 0, "nothing is published");
-        // The kernel may otherwise wake us 50 us late. Without it the measure is only less sharp.
+        // The default timer slack delays wake-ups by up to 50 us. If this call fails, results are only less precise.
         let _ = set_current_timer_slack(NonZeroU64::new(1));
         let total = self.total(stop);
         let mut run = Run::connect(self, target)?;
@@ -72,7 +72,7 @@ impl Paced {
         }
     }
 
-    /// When a message is due, after the beginning.
+    /// Scheduled send time of message `number`, relative to the start.
     fn due(&self, number: u64) -> Duration {
         let nanoseconds = u128::from(number) * 1_000_000_000 / u128::from(self.rate);
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
@@ -85,7 +85,7 @@ struct Run<'a> {
     poll: Poll,
     sent: u64,
     refused: Option<Refused>,
-    /// Of what was acknowledged.
+    /// Latency of acknowledged messages.
     latency: Histogram<u64>,
     delays: Histogram<u64>,
 }
@@ -115,8 +115,8 @@ impl<'a> Run<'a> {
         self.acknowledged() + self.refused.as_ref().map_or(0, |refused| refused.count)
     }
 
-    /// Sends `total` messages when they are due and reads answers until all are there, or none comes any more; when
-    /// the last came.
+    /// Sends `total` messages on schedule and reads responses until all have arrived or they stall. Returns the time of the
+    /// last.
     fn until_answered(&mut self, epoch: Instant, total: u64, progress: &Progress) -> Result<Instant> {
         let mut last = epoch;
         while self.answered() < total {
@@ -137,7 +137,7 @@ impl<'a> Run<'a> {
 
     fn send_due(&mut self, now: Duration, total: u64) {
         while self.sent < total && self.paced.due(self.sent) <= now {
-            // Both are far below what a pointer holds.
+            // A run sends far fewer than `usize::MAX` messages.
             #[allow(clippy::cast_possible_truncation)]
             let turn = self.sent as usize;
             let publisher = turn % self.askers.len();

@@ -15,10 +15,10 @@ use crate::poll::{Interest, Poll};
 use crate::progress::Progress;
 use crate::stored::api::Api;
 
-/// Messages of one pull.
+/// Messages per pull request.
 const BATCH: usize = 100;
 
-/// Makes the consumer.
+/// Creates the consumer.
 pub fn create(api: &mut Api) -> Result<()> {
     let request = json!({
         "stream_name": NAME,
@@ -31,7 +31,7 @@ pub fn create(api: &mut Api) -> Result<()> {
     Ok(())
 }
 
-/// Receives `messages` messages; when the last was acknowledged.
+/// Receives `messages` messages, and returns the time when the server had received all acknowledgements.
 pub fn run(target: &Target, clients: usize, messages: u64, progress: &Progress) -> Result<Instant> {
     const STEP: Duration = Duration::from_millis(100);
     ensure!(clients > 0, "at least one pull client is required");
@@ -65,7 +65,7 @@ pub fn run(target: &Target, clients: usize, messages: u64, progress: &Progress) 
     }
     for puller in &mut pullers {
         puller.connection.stream.set_nonblocking(false)?;
-        // The acknowledgements are there before the answer to what follows them.
+        // The PONG shows that the server has read all earlier acknowledgements.
         puller.connection.round_trip()?;
     }
     Ok(Instant::now())
@@ -74,10 +74,10 @@ pub fn run(target: &Target, clients: usize, messages: u64, progress: &Progress) 
 struct Puller {
     connection: Connection,
     request: Vec<u8>,
-    /// What is still to come of the batch.
+    /// Messages remaining in the current batch.
     wanted: usize,
     out: Vec<u8>,
-    /// First line of what came instead of a message.
+    /// The last status line received instead of a message.
     last_status: String,
 }
 
@@ -143,7 +143,8 @@ impl Puller {
         Ok(seen as u64)
     }
 
-    /// A batch of acknowledgements always fits the socket once the server has read the one before.
+    /// Writes in blocking mode. This is brief: a batch of acknowledgements fits the socket buffer once the server has read the
+    /// previous one.
     fn write(&mut self) -> Result<()> {
         let stream = &self.connection.stream;
         if self.out.is_empty() {

@@ -1,5 +1,5 @@
-//! One client reads a stream from its beginning, as clients' ordered consumers do: pushed, not acknowledged, with flow
-//! control.
+//! Replay benchmark: one client reads a stream from its start like an ordered consumer, with push delivery, flow control and no
+//! acknowledgements.
 
 use std::io::Write as _;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use crate::frames::{Frame, Message};
 use crate::progress::Progress;
 use crate::stored::api::Api;
 
-/// Reads `messages` messages; when the last had come.
+/// Reads `messages` messages, and returns the time when the last arrived.
 pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -> Result<Instant> {
     let inbox = format!("_INBOX.replay.{}", std::process::id());
     let mut connection = subscribed(target, 0, &inbox)?;
@@ -57,7 +57,7 @@ pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -
     Ok(Instant::now())
 }
 
-/// Says that all before it was read.
+/// Replies to a flow control request, or to a heartbeat that reports a stalled consumer.
 fn answer_control(message: &Message<'_>, out: &mut Vec<u8>) {
     const STALLED: &[u8] = b"Nats-Consumer-Stalled: ";
     let stalled = message
@@ -73,7 +73,7 @@ fn answer_control(message: &Message<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Of `$JS.ACK.<stream>.<consumer>.<delivered>.<stream seq>.<consumer seq>.<time>.<pending>`.
+/// Extracts the stream sequence from `$JS.ACK.<stream>.<consumer>.<delivered>.<stream seq>.<consumer seq>.<time>.<pending>`.
 fn sequence(reply: &[u8]) -> Option<u64> {
     let token = reply.rsplit(|&byte| byte == b'.').nth(3)?;
     std::str::from_utf8(token).ok()?.parse().ok()

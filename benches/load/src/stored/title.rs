@@ -1,10 +1,10 @@
-//! What work with streams is called.
+//! Titles of the JetStream benchmarks.
 
 use super::{Drive, Stored, Work};
 use crate::units::thousands;
 
 impl Stored {
-    /// What is done, for people.
+    /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
         let size = self.payload_bytes;

@@ -1,4 +1,4 @@
-//! Work in AMQP against a stub.
+//! Tests the AMQP benchmarks against a stub broker.
 
 mod stub;
 

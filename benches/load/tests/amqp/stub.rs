@@ -1,4 +1,4 @@
-//! The least that the generator takes for an AMQP broker, with the faults that a test wants.
+//! A minimal AMQP broker for testing the generator, with fault injection.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -14,18 +14,18 @@ use wire_amqp::{
     FrameKind, Method, Parsed, QueueBindOk, QueueDeclareOk, QueueDeleteOk, ShortBytes, Table, encode, parse,
 };
 
-/// What goes wrong.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     None,
     RefuseLogin,
-    /// The first consumer that gets a message is cut.
+    /// Consumers are disconnected at their first delivery.
     CutConsumer,
     /// Publishes are answered with `basic.nack`.
     Nack,
 }
 
-/// Who reads a queue; the deliveries it got. All writing to consumers is done under its lock.
+/// Each queue's consumer and its delivery count. All writes to consumers happen under this lock.
 type Queues = Arc<Mutex<HashMap<String, Option<(TcpStream, u64)>>>>;
 
 /// Starts a broker that lives as long as the test's process.
@@ -44,7 +44,7 @@ pub fn start(fault: Fault) -> Target {
                 confirms: None,
                 publish: Default::default(),
             };
-            // An error is the client's leaving.
+            // `serve` fails when the client disconnects; ignore that.
             thread::spawn(move || client.serve());
         }
     });
@@ -58,9 +58,9 @@ struct Client {
     stream: TcpStream,
     queues: Queues,
     fault: Fault,
-    /// Publishes since they are confirmed.
+    /// Number of publishes since `confirm.select`; `None` before it.
     confirms: Option<u64>,
-    /// Exchange and key of the message whose frames come, and the bytes that are missing.
+    /// Exchange, routing key and remaining body bytes of the publish in progress.
     publish: (String, String, u64),
 }
 
@@ -168,7 +168,7 @@ impl Client {
         }
     }
 
-    /// To one queue or, from an exchange, to all.
+    /// Delivers to the queue named by the routing key or, for a named exchange, to all queues.
     fn publish(&mut self) -> Option<()> {
         let queues = Arc::clone(&self.queues);
         let mut queues = queues.lock();
@@ -193,7 +193,7 @@ impl Client {
             for (head, piece) in encode::body(1, b"x", 0) {
                 out.extend_from_slice(&[&head, piece, encode::END].concat());
             }
-            // What fails is a client that has left.
+            // Errors only mean that the client has disconnected.
             if self.fault == Fault::CutConsumer {
                 let _ = reader.shutdown(Shutdown::Both);
             }

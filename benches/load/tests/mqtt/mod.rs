@@ -1,4 +1,4 @@
-//! Work in MQTT against a stub.
+//! Tests the MQTT benchmarks against a stub broker.
 
 mod stub;
 

@@ -1,4 +1,4 @@
-//! The least that the generator takes for an MQTT broker, with the faults that a test wants.
+//! A minimal MQTT broker for testing the generator, with fault injection.
 
 use std::collections::HashMap;
 use std::io::{BufReader, Read, Write};
@@ -9,17 +9,17 @@ use std::thread;
 use mainstem_load::Target;
 use parking_lot::Mutex;
 
-/// What goes wrong.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     None,
     /// CONNECT is answered with "not authorized".
     RefuseLogin,
-    /// The first subscriber that gets a message is cut.
+    /// Subscribers are disconnected at their first delivery.
     CutSubscriber,
 }
 
-/// Who wants a topic. All writing to subscribers is done under its lock.
+/// Subscribers by topic. All writes to subscribers happen under this lock.
 type Subscribers = Arc<Mutex<HashMap<Vec<u8>, Vec<TcpStream>>>>;
 
 /// Starts a broker that lives as long as the test's process.
@@ -31,7 +31,7 @@ pub fn start(fault: Fault) -> Target {
         for stream in listener.incoming() {
             let (stream, subscribers) = (stream.unwrap(), Arc::clone(&subscribers));
             stream.set_nodelay(true).unwrap();
-            // An error is the client's leaving.
+            // `serve` fails when the client disconnects; ignore that.
             thread::spawn(move || serve(&stream, &subscribers, fault));
         }
     });
@@ -78,7 +78,7 @@ fn serve(mut stream: &TcpStream, subscribers: &Subscribers, fault: Fault) -> Opt
     }
 }
 
-/// All are shorter than 128 bytes.
+/// Reads one packet, whose remaining length must be below 128.
 fn read_packet(mut input: impl Read) -> Option<Vec<u8>> {
     let mut packet = vec![0; 2];
     input.read_exact(&mut packet).ok()?;
@@ -91,7 +91,7 @@ fn read_packet(mut input: impl Read) -> Option<Vec<u8>> {
 fn publish(subscribers: &Subscribers, topic: &[u8], packet: &[u8], fault: Fault) {
     let subscribers = subscribers.lock();
     for mut stream in subscribers.get(topic).into_iter().flatten() {
-        // What fails is a client that has left.
+        // Errors only mean that the client has disconnected.
         if fault == Fault::CutSubscriber {
             let _ = stream.shutdown(Shutdown::Both);
         }

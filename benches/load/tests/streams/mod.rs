@@ -1,4 +1,4 @@
-//! Work with streams, on one node and on several, against a stub server.
+//! Tests the JetStream benchmarks against stub servers, standalone and clustered.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command};
@@ -96,7 +96,7 @@ fn every_node_hears_a_publisher() {
     assert_eq!((report.published, report.count, report.surplus), (500, 3500, 0));
 }
 
-/// A process to be killed; it ends with the test.
+/// A dummy process for the benchmark to kill; killed on drop otherwise.
 struct Victim(Child);
 
 impl Victim {

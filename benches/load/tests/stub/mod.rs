@@ -1,4 +1,4 @@
-//! The least that the generator takes for a NATS server, with the faults that a test wants.
+//! A minimal NATS server for testing the generator, with fault injection.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -9,26 +9,26 @@ use std::thread;
 use mainstem_load::Target;
 use parking_lot::Mutex;
 
-/// What goes wrong.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fault {
     #[default]
     None,
     /// CONNECT is answered with an error.
     RefuseLogin,
-    /// The first subscriber that gets a message is cut.
+    /// Subscribers are disconnected at their first delivery.
     CutSubscriber,
-    /// One in ten messages for a stream is refused, and another not acknowledged.
+    /// One in ten stream publishes is refused, and another is not acknowledged.
     LoseStored,
-    /// One in ten requests to the API is to be made again.
+    /// One in ten API requests fails with a temporary error.
     PutOff,
 }
 
-/// What all nodes share.
+/// State shared by all nodes.
 #[derive(Default)]
 struct Shared {
     subscribers: HashMap<String, Vec<(String, TcpStream)>>,
-    /// Messages that streams and their API got.
+    /// Number of stream publishes and API requests received.
     taken: u64,
 }
 
@@ -37,7 +37,7 @@ pub fn start(fault: Fault) -> Target {
     start_nodes(1, fault)
 }
 
-/// As [`start`], but so many that are one: their names are n1, n2 and so on, and the last leads all streams.
+/// Like [`start`], for a cluster of `count` nodes named n1, n2 and so on. The last leads all streams.
 pub fn start_nodes(count: usize, fault: Fault) -> Target {
     let shared = Arc::new(Mutex::new(Shared::default()));
     let addresses = (1..=count)
@@ -63,7 +63,7 @@ fn serve(listener: &TcpListener, number: usize, count: usize, shared: &Arc<Mutex
             fault,
             leader: count,
         };
-        // An error is the client's leaving.
+        // `serve` fails when the client disconnects; ignore that.
         thread::spawn(move || session.serve(number));
     }
 }
@@ -91,7 +91,7 @@ impl Session {
                 "PING" => {
                     self.write(b"PONG\r\n")?;
                     if std::mem::take(&mut is_first_ping) {
-                        // As nats-server does: a second INFO when the client is known to listen.
+                        // Like nats-server, send a second INFO after the first PONG.
                         self.write(b"INFO {\"connect_info\":true}\r\n")?;
                     }
                 }
@@ -115,7 +115,7 @@ impl Session {
 
     fn subscribe(&self, subject: &str, id: &str) -> Option<()> {
         let mut stream = self.stream.try_clone().ok()?;
-        // A server asks now and then whether the client is there. It must not count as a message.
+        // Servers send periodic PINGs; the generator must not count this one as a message.
         stream.write_all(b"PING\r\n").ok()?;
         let mut shared = self.shared.lock();
         shared
@@ -126,7 +126,7 @@ impl Session {
         Some(())
     }
 
-    /// Answers as the API does, and as a stream does with these subjects.
+    /// Responds to JetStream API requests, and acknowledges publishes to the `bench` stream.
     fn answer(&self, subject: &str, reply: &str) -> Option<()> {
         let is_request = subject.starts_with("$JS.API.") && !reply.is_empty();
         let is_stored = subject == "bench" || subject.starts_with("bench.");
@@ -165,7 +165,7 @@ impl Session {
                     format!("{reply} ")
                 };
                 let line = format!("MSG {subject} {id} {reply}{}\r\n", payload.len() - 2);
-                // A write that fails is a client that has left.
+                // Errors only mean that the client has disconnected.
                 let _ = stream.write_all(&[line.as_bytes(), payload].concat());
             }
         }

@@ -1,4 +1,4 @@
-//! Any bytes from a peer: no panic, and what is understood, said again, is understood the same.
+//! Fuzzes the peer codec: arbitrary bytes must not panic, and whatever decodes must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

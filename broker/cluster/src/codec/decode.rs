@@ -1,22 +1,22 @@
-//! Bytes to records.
+//! Decodes link messages into records.
 
 use bytes::Bytes;
 use mainstem_core::{Entry, PeerMessage, PeerOrigin, PeerRun, Run, Span, Wanted};
 
 use super::{ACCOUNT, FORWARD, NOBODY, RUN, URLS, VERSION, WANTED, WEBSOCKET_URLS, WHOLE, flag};
 
-/// One thing that a peer says.
+/// One decoded record from a peer.
 pub(crate) enum Record<'a> {
     Message(PeerMessage<'a>),
-    /// Where clients reach the peer.
+    /// The peer's client URLs.
     Urls(Vec<String>),
-    /// The same for clients by WebSocket.
+    /// The peer's WebSocket client URLs.
     WebsocketUrls(Vec<String>),
-    /// All that it wants has been told since its link opened.
+    /// The peer has sent its full interest since opening the link.
     Whole,
 }
 
-/// Why bytes of a peer were refused.
+/// The reason that a peer's message could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("peer uses protocol version {0}, but this node uses {VERSION}")]
@@ -35,12 +35,12 @@ pub(crate) enum Malformed {
     More,
 }
 
-/// A body of at least this size stays where it is: recipients get references to the message it came in.
+/// Bodies of at least this size are not copied: recipients hold references into the received message.
 const LARGE_BODY_BYTES: usize = 16 << 10;
-/// Of a count that a peer gives, so much room is made at once.
+/// Maximum elements preallocated for a count supplied by a peer.
 const MAX_ROOM: usize = 1024;
 
-/// Gives the records of a message to `take`, as far as they are good.
+/// Passes each record of a message to `on_record`, stopping at the first malformed one.
 pub(crate) fn decode(message: &Bytes, take: &mut dyn FnMut(Record<'_>)) -> Result<(), Malformed> {
     let mut reader = Reader::new(message)?;
     let mut account = "";
@@ -87,7 +87,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Behind the version.
+    /// Checks the version byte and positions the reader after it.
     pub(super) fn new(whole: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Self { whole, at: 0 };
         match reader.byte()? {
@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
         u32::try_from(self.number()?).map_err(|_| Malformed::Number)
     }
 
-    /// Where a byte string stands.
+    /// Reads a byte string and returns its position in the message.
     fn span(&mut self) -> Result<Span, Malformed> {
         let len = self.small_number()? as usize;
         let start = self.at;

@@ -1,4 +1,4 @@
-//! Records to bytes.
+//! Encodes records into link messages.
 
 use bytes::Bytes;
 use mainstem_core::{PeerMessage, PeerOrigin, PeerRun, Run, Wanted};
@@ -9,12 +9,11 @@ use super::{ACCOUNT, FORWARD, NOBODY, RUN, URLS, VERSION, WANTED, WEBSOCKET_URLS
 #[derive(Default)]
 pub(crate) struct Encoder {
     bytes: Vec<u8>,
-    /// The account that the next records are in.
+    /// The account set by the last `ACCOUNT` record.
     account: String,
 }
 
 impl Encoder {
-    /// Bytes collected so far.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -23,7 +22,7 @@ impl Encoder {
         self.bytes.is_empty()
     }
 
-    /// The message; the next one begins.
+    /// Returns the finished message and starts a new one.
     pub(crate) fn take(&mut self) -> Bytes {
         self.account.clear();
         Bytes::from(std::mem::take(&mut self.bytes))
@@ -68,12 +67,12 @@ impl Encoder {
         self.number(u64::from(wanted.count));
     }
 
-    /// Where clients reach the sender.
+    /// Adds the sender's client URLs.
     pub(crate) fn urls(&mut self, urls: &[String]) {
         self.list(URLS, urls);
     }
 
-    /// The same for clients by WebSocket. Not every peer understands it.
+    /// Adds the sender's WebSocket client URLs. Older peers do not support this record.
     pub(crate) fn websocket_urls(&mut self, urls: &[String]) {
         self.list(WEBSOCKET_URLS, urls);
     }
@@ -84,7 +83,7 @@ impl Encoder {
         urls.iter().for_each(|url| self.string(url.as_bytes()));
     }
 
-    /// All that the sender wants has been told.
+    /// Marks the end of the sender's initial interest.
     pub(crate) fn whole(&mut self) {
         self.record(WHOLE);
     }

@@ -1,14 +1,14 @@
-//! What the fuzz target asks of the codec, whose types nobody outside sees.
+//! Entry point for the fuzz target, which cannot access the codec's private types.
 
 use bytes::Bytes;
 
 use super::encode::Encoder;
 use super::{Record, Request, Status, decode};
 
-/// Takes any bytes as each thing that a peer may send. What is understood, said again, is understood the same.
+/// Decodes arbitrary bytes as a request, a status and a message, and checks that whatever decodes survives a round trip.
 ///
 /// # Panics
-/// It is not.
+/// A round trip changes the value.
 pub fn hear(bytes: &[u8]) {
     if let Ok(request) = Request::decode(bytes) {
         assert_eq!(Request::decode(&request.encode()), Ok(request));
@@ -21,7 +21,7 @@ pub fn hear(bytes: &[u8]) {
     }
 }
 
-/// The records of a message as this node would send them; `None`: it is malformed, or has none.
+/// Decodes and re-encodes a message. Returns `None` if it is malformed or has no records.
 fn say_again(message: &Bytes) -> Option<Bytes> {
     let mut encoder = Encoder::default();
     let heard = decode(message, &mut |record| match record {

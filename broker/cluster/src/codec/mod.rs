@@ -1,8 +1,7 @@
-//! What one node sends another, as bytes: a version, then records.
+//! The wire format of a link: each message is a version followed by records.
 //!
-//! Numbers are LEB128, byte strings have their length before them. A record stands for itself, except that the account
-//! of the last [`ACCOUNT`] record is the one of those behind it. Bytes from a peer are not trusted: whatever they are, they
-//! are taken or refused.
+//! Integers are LEB128, and byte strings are length-prefixed. Records are self-contained, except that an [`ACCOUNT`] record sets
+//! the account for those after it. Input from a peer is untrusted: any bytes either decode or fail with an error.
 
 mod decode;
 mod encode;
@@ -20,7 +19,7 @@ pub(crate) use decode::{Malformed, Record, decode};
 pub(crate) use packer::Packer;
 pub(crate) use request::{Request, Status, opened, takes_websocket_urls};
 
-/// Version of everything that is sent here. A node of another one is refused when it opens its link.
+/// Version of the link protocol. A peer with a different version is refused when it opens its link.
 const VERSION: u8 = 1;
 
 const ACCOUNT: u8 = 1;
@@ -32,7 +31,7 @@ const URLS: u8 = 6;
 const WHOLE: u8 = 7;
 const WEBSOCKET_URLS: u8 = 8;
 
-/// What a record has besides what all of its kind have.
+/// Flag bits for a record's optional fields and properties.
 mod flag {
     pub(super) const QUEUE: u8 = 1;
     pub(super) const ORIGIN: u8 = 2;

@@ -1,4 +1,4 @@
-//! Records to messages of a good size.
+//! Packs records into messages of bounded size.
 
 use bytes::Bytes;
 use mainstem_core::{PeerMessage, PeerRun, Run, Wanted};
@@ -6,11 +6,10 @@ use mainstem_core::{PeerMessage, PeerRun, Run, Wanted};
 use super::encode::Encoder;
 use crate::urls::ClientUrls;
 
-/// Records are sent together up to about this many bytes. What is larger is more than one message, except for what a
-/// client sent as one.
+/// Target size of a message. Larger runs are split, but a single client message never is.
 const MESSAGE_BYTES: usize = 128 << 10;
 
-/// Makes messages of records.
+/// Packs records into messages.
 #[derive(Default)]
 pub(crate) struct Packer {
     encoder: Encoder,
@@ -33,7 +32,7 @@ impl Packer {
         self.put(&PeerMessage::Wanted(*wanted));
     }
 
-    /// Where clients reach the sender. `with_websocket`: the receiver takes those of WebSockets.
+    /// Adds the sender's client URLs. `with_websocket` means that the receiver supports the WebSocket record.
     pub(crate) fn urls(&mut self, urls: &ClientUrls, with_websocket: bool) {
         self.encoder.urls(&urls.tcp);
         if with_websocket {
@@ -41,7 +40,7 @@ impl Packer {
         }
     }
 
-    /// All that the sender wants has been told.
+    /// Marks the end of the sender's initial interest.
     pub(crate) fn whole(&mut self) {
         self.encoder.whole();
     }
@@ -53,12 +52,12 @@ impl Packer {
         }
     }
 
-    /// There is a message that takes no more.
+    /// Whether at least one message has reached the target size.
     pub(crate) fn is_full(&self) -> bool {
         !self.full.is_empty()
     }
 
-    /// All that was put in.
+    /// Returns all packed messages, including a partly filled one.
     pub(crate) fn take(&mut self) -> Vec<Bytes> {
         if !self.encoder.is_empty() {
             self.full.push(self.encoder.take());
@@ -67,7 +66,7 @@ impl Packer {
     }
 }
 
-/// A run in parts of a good size.
+/// Splits a run into parts of about `MESSAGE_BYTES`.
 fn parts(run: Run<'_>) -> impl Iterator<Item = Run<'_>> {
     let mut rest = run.entries;
     std::iter::from_fn(move || {

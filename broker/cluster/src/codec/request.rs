@@ -1,4 +1,4 @@
-//! Requests of a link, and their answers.
+//! A link's control requests and their responses.
 
 use bytes::Bytes;
 
@@ -6,39 +6,39 @@ use super::decode::{Malformed, Reader};
 use super::encode::put_number;
 use super::{VERSION, WEBSOCKET_URLS};
 
-/// What a node asks a peer.
+/// A control request to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// Its link begins: its whole interest comes next, in place of what the peer knew of it.
+    /// Opens the sender's link. Its full interest follows, and replaces what the receiver knew.
     Open {
         /// The sender's name.
         name: String,
-        /// It knows nothing of the peer's interest: the peer is to see whether its own link is whole.
+        /// The sender does not know the receiver's interest, so the receiver should check its own link with a fence.
         asks: bool,
     },
-    /// To be answered when all messages before it have been handled, which are `count` since the link began.
+    /// Requests a response once all `count` messages sent since the link opened have been handled.
     Fence { count: u64 },
 }
 
-/// Answer to a request.
+/// The response to a control request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
     Good,
-    /// The receiver has not all that was sent: the link is to begin anew.
+    /// The receiver is missing messages, so the link must be reopened.
     Again,
-    /// The receiver does not understand the sender.
+    /// The receiver cannot decode the sender's messages.
     Refused,
-    /// The receiver does not reach the sender: what the sender wants would be of no use to it. To be asked again.
+    /// The receiver cannot reach the sender, so it has no use for its interest yet. The sender should retry.
     Unready,
 }
 
-/// [`Status::Good`] to [`Request::Open`], by a node that takes URLs of WebSockets. An older one says less, and refuses what it does
-/// not know.
+/// Encodes [`Status::Accepted`] for [`Request::Open`], with an extra byte that announces support for WebSocket URLs. Older nodes
+/// omit the byte and reject unknown records.
 pub(crate) fn opened() -> Bytes {
     Bytes::from_static(&[VERSION, 0, WEBSOCKET_URLS])
 }
 
-/// Whether the peer that answered so to [`Request::Open`] takes URLs of WebSockets.
+/// Whether a peer's response to [`Request::Open`] announces support for WebSocket URLs.
 pub(crate) fn takes_websocket_urls(answer: &[u8]) -> bool {
     answer.get(2).is_some_and(|newest| *newest >= WEBSOCKET_URLS)
 }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::encode::Encoder;
 use super::*;
 
-/// A record that owns what it says.
+/// An owned copy of a record.
 #[derive(Clone, Debug, PartialEq)]
 enum Said {
     Wanted(String, Vec<u8>, Option<Vec<u8>>, u32),
@@ -26,7 +26,7 @@ enum Said {
     Whole,
 }
 
-/// Subject, and of each message reply, headers, payload.
+/// A subject, and each message's reply subject, headers and payload.
 type Messages = (Vec<u8>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>)>);
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {

@@ -15,10 +15,10 @@ use mainstem_transport::Transport;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Longer than anything here takes.
+/// Generous timeout for operations that should succeed.
 pub const LONG: Duration = Duration::from_secs(60);
 
-/// Writes bodies and a line end.
+/// Encodes each message as its body and a newline.
 struct Lines;
 
 static LINES: Lines = Lines;
@@ -40,7 +40,7 @@ impl Encoder for Lines {
     }
 }
 
-/// What a connection got, and how often it was told that nobody was there.
+/// Records a connection's received bytes and its number of no-responders notices.
 #[derive(Clone)]
 struct Seen(watch::Sender<(Vec<u8>, usize)>);
 
@@ -64,7 +64,7 @@ impl ConnIo for Seen {
     }
 }
 
-/// A connection.
+/// A test client's connection to a worker.
 pub struct Client {
     node: Arc<Node>,
     worker: usize,
@@ -87,7 +87,7 @@ impl Client {
         self.with(|worker, conn| worker.unsubscribe_all(conn));
     }
 
-    /// Publishes a message `count` times, as one read of a socket would bring it.
+    /// Publishes a message `count` times in one batch, as if from a single socket read.
     pub fn publish(&self, subject: &str, reply: &str, body: &str, count: usize) {
         let buffer = [subject, reply, body].concat();
         let ends = (subject.len(), subject.len() + reply.len());
@@ -111,18 +111,18 @@ impl Client {
         })
     }
 
-    /// Lines that it got so far.
+    /// The number of messages received so far.
     pub fn lines(&self) -> usize {
         self.seen.borrow().0.iter().filter(|byte| **byte == b'\n').count()
     }
 
-    /// What it got, when that is so many bytes.
+    /// Waits for at least `bytes` bytes, and returns everything received.
     pub async fn received(&mut self, bytes: usize) -> Vec<u8> {
         let seen = self.seen.wait_for(|seen| seen.0.len() >= bytes);
         tokio::time::timeout(LONG, seen).await.unwrap().unwrap().0.clone()
     }
 
-    /// It was told so often that nobody was there.
+    /// Waits for at least `times` no-responders notices.
     pub async fn told(&mut self, times: usize) {
         let seen = self.seen.wait_for(|seen| seen.1 >= times);
         tokio::time::timeout(LONG, seen).await.unwrap().unwrap();
@@ -140,7 +140,7 @@ pub fn on_worker<T: Send + 'static>(
     receiver.recv().unwrap()
 }
 
-/// One node.
+/// A test node with its core, links and transport.
 pub struct Member {
     pub id: NodeId,
     pub node: Arc<Node>,
@@ -218,7 +218,7 @@ impl Member {
         }
     }
 
-    /// A client with one subscription.
+    /// Creates a client with one subscription.
     pub fn subscriber(&self, worker: usize, filter: &str, queue: Option<&str>) -> Client {
         let client = self.client(worker);
         client.subscribe(filter, queue);
@@ -235,7 +235,7 @@ impl Member {
         until(|| account.has_interest(subject.as_bytes()) == is_wanted).await;
     }
 
-    /// Keeps a worker busy until what is returned is dropped.
+    /// Blocks a worker until the returned sender is dropped.
     pub fn hold(&self, worker: usize) -> mpsc::SyncSender<()> {
         let (sender, receiver) = mpsc::sync_channel::<()>(0);
         self.node.call(worker, move |_| {
@@ -244,7 +244,7 @@ impl Member {
         sender
     }
 
-    /// Ends it as a process would.
+    /// Shuts the node down, like an exiting process.
     pub async fn end(mut self) {
         self.stop.send_replace(true);
         self.cluster.set_peers(BTreeMap::new());
@@ -264,21 +264,21 @@ impl Drop for Member {
     }
 }
 
-/// Each on an address of its own, so that nobody else is given its port while it is away.
+/// Gives each node its own loopback IP address, so that its port is not reassigned while it is down.
 fn listener() -> TcpListener {
     static NEXT: AtomicU32 = AtomicU32::new(0x7f01_0001);
     let own = Ipv4Addr::from(NEXT.fetch_add(1, Ordering::Relaxed));
     TcpListener::bind((own, 0)).unwrap()
 }
 
-/// Nodes 1, 2, ..., each linked with each.
+/// Starts a fully linked cluster with node IDs from 1.
 pub async fn group(nodes: u64) -> Vec<Member> {
     let members: Vec<_> = (1..=nodes).map(|id| Member::start(id, listener())).collect();
     join(&members).await;
     members
 }
 
-/// Makes all peers of all, and waits until they are linked.
+/// Makes all members peers of each other, and waits until they are linked.
 pub async fn join(members: &[Member]) {
     let peers: BTreeMap<NodeId, String> = members
         .iter()
@@ -299,7 +299,7 @@ pub async fn linked(members: &[Member]) {
     }
 }
 
-/// Waits until something is so that tells nobody.
+/// Polls until a condition holds.
 pub async fn until(is_so: impl Fn() -> bool) {
     let waits = async {
         while !is_so() {

@@ -1,4 +1,4 @@
-//! Bridges: their accounts, passwords and certificates, as a connection finds them.
+//! Validates bridges' accounts, and loads their passwords and certificates as connecting would.
 
 use mainstem_bridge::config::{BridgeConfig, TlsConfig};
 use mainstem_bridge::tls::client_config;

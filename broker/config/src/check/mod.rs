@@ -1,4 +1,4 @@
-//! What must hold between keys, and between the configuration and the machine, before any port is bound.
+//! Validates constraints between keys, and against the file system, before any port is bound.
 
 mod bridges;
 mod tls;
@@ -13,7 +13,7 @@ use super::{is_open, units};
 use crate::options::Options;
 use crate::secret;
 
-/// Notes everything that contradicts itself or needs a file that is not there.
+/// Reports all contradictory settings and missing files.
 pub fn check(options: &Options, report: &mut Report) {
     ports(options, report);
     tls::check(options, report);
@@ -43,7 +43,7 @@ struct Listener<'a> {
     port: u16,
 }
 
-/// The plaintext port and the main port of a section.
+/// Returns a section's plaintext and main listeners.
 fn of_section<'a>(
     section: &str,
     host: &'a str,
@@ -112,7 +112,8 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
     listeners
 }
 
-/// Those of the other frontends whose ports are named: without a name these take a port only if it is free.
+/// Returns the explicitly configured listeners of the non-NATS frontends. Default ports are omitted, because they are bound only
+/// if free.
 fn other_fronts(options: &Options) -> Vec<Listener<'_>> {
     let default_host = match is_open(&options.auth) {
         true => "127.0.0.1",
@@ -132,7 +133,7 @@ fn other_fronts(options: &Options) -> Vec<Listener<'_>> {
     let mut listeners = Vec::new();
     for (section, ports) in fronts.into_iter().chain(http) {
         let Some(ports) = ports else { continue };
-        // A default port cannot yield to its own plaintext port.
+        // Include the default port if the section's own plaintext port equals it, so that the clash is reported.
         let plaintext = ports.tls.and_then(|tls| tls.plaintext_port);
         let port = ports
             .port
@@ -186,7 +187,7 @@ fn ports(options: &Options, report: &mut Report) {
             .iter()
             .find(|other| one.port != 0 && one.port == other.port && hosts_overlap(one.host, other.host));
         let Some(other) = clash else { continue };
-        // Blame the one that the operator wrote, the other may be a default.
+        // Report the key that the operator set, since the other may be a default.
         let (blamed, other) = if report.is_given(&one.key) {
             (one, other)
         } else {
@@ -203,7 +204,7 @@ fn ports(options: &Options, report: &mut Report) {
     }
 }
 
-/// Could both hosts mean the same address?
+/// Whether the two hosts can refer to the same address.
 fn hosts_overlap(one: &str, other: &str) -> bool {
     let is_any = |host: &str| ["0.0.0.0", "::", "[::]"].contains(&host);
     let is_loopback = |host: &str| ["localhost", "127.0.0.1", "::1", "[::1]"].contains(&host);
@@ -299,7 +300,7 @@ fn nats(options: &Options, report: &mut Report) {
     );
     if grace > duration {
         let [grace, duration] = [grace, duration].map(units::print_duration);
-        // Blame the one that the operator wrote, the other may be a default.
+        // Report the key that the operator set, since the other may be a default.
         if report.is_given("nats.lame_duck_grace") {
             let text = format!("{grace} must not exceed nats.lame_duck_duration ({duration})");
             report.problem_of("nats.lame_duck_grace", text);

@@ -1,4 +1,4 @@
-//! Certificates and keys, loaded as a start loads them.
+//! Validates TLS settings by loading certificates and keys as startup does.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use mainstem_net::tls::server_config;
 use crate::options::Options;
 use crate::report::Report;
 
-/// Notes all that is wrong with the files of all sections.
+/// Reports the problems of all TLS sections and their files.
 pub(super) fn check(options: &Options, report: &mut Report) {
     for (listener, tls) in options.client_tls() {
         section(tls, &format!("{listener}.tls"), report);

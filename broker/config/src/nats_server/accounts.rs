@@ -1,4 +1,4 @@
-//! `accounts`: subject spaces with users of their own.
+//! The `accounts` block: isolated subject namespaces, each with its own users.
 
 use mainstem_core::config::{AccountConfig, GLOBAL_ACCOUNT, UserConfig};
 use nats_conf::{Node, Value};
@@ -29,7 +29,7 @@ fn reserved(name: &str, node: &Node) -> Read<()> {
     }
 }
 
-/// Accounts without users, by name only.
+/// Reads the array form, which lists accounts by name, without users.
 fn names(draft: &mut Draft, nodes: &[Node], report: &mut Report) -> Read<()> {
     for node in nodes {
         let name = text(node)?;
@@ -89,7 +89,7 @@ fn account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report) -> R
     join(draft, members, users_node)
 }
 
-/// Adds an account's users to all others.
+/// Adds an account's users to the global user list, after checking for conflicts.
 fn join(draft: &mut Draft, members: Vec<UserConfig>, node: &Node) -> Read<()> {
     if !members.is_empty() && !draft.user.is_empty() {
         return Err(complaint(node, "Can not have a single user/pass and accounts"));
@@ -111,7 +111,7 @@ fn shared(node: &Node, expected: &str, report: &mut Report) -> Read<()> {
     Ok(())
 }
 
-/// Subjects that stand for others, of an account or of the global one.
+/// Rejects subject mappings, whether in an account or at the top level.
 pub(super) fn mappings(node: &Node, report: &mut Report) -> Read<()> {
     if !map(node)?.is_empty() {
         report.refuse(node, "subject mapping");
@@ -165,7 +165,7 @@ fn limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> Read
     Ok(())
 }
 
-/// A negative limit is none.
+/// Reads a limit; a negative value means no limit.
 fn limit(node: &Node) -> Read<Option<u32>> {
     let limit = whole(node)?;
     if limit < 0 {

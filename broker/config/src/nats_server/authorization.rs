@@ -1,4 +1,4 @@
-//! `authorization`: one user, one token or many users, in the global account.
+//! The `authorization` block: a single user, a token, or a list of users, all in the global account.
 
 use mainstem_core::config::{Permissions, UserConfig};
 use nats_conf::Node;
@@ -8,25 +8,25 @@ use super::permissions::permissions;
 use super::reading::{Complaint, Read, Report, complaint, empty_secret, map, seconds, secret, switch, text};
 use super::users::{apply_default_permissions, duplicate, users};
 
-/// Above this, a timeout is taken for a duration without quotes.
+/// A longer timeout is probably an unquoted duration, and produces a warning.
 const LONG_TIMEOUT_SECONDS: f64 = 60.0;
 
-/// What an `authorization` block says; cluster and gateway have one of their own.
+/// A parsed `authorization` block, at the top level or inside `cluster` or `gateway`.
 #[derive(Debug, Default)]
 pub(super) struct Authorization {
     pub user: String,
     pub password: String,
     pub token: String,
-    /// What is to be said of a token or password that is given and empty, as templates write a variable that is not set.
+    /// The error for a token or password that is present but empty, as a template writes it for an unset variable.
     empty_secret: Option<Complaint>,
     pub timeout_seconds: f64,
-    /// Some as soon as there is a `users` key.
+    /// `Some` if the `users` key is present, even with an empty list.
     pub users: Option<Vec<UserConfig>>,
     pub default_permissions: Option<Permissions>,
 }
 
 impl Authorization {
-    /// An empty secret may only stand beside something else that keeps strangers out.
+    /// Rejects an empty secret, unless another credential in the block still requires authentication.
     pub fn check_secret(&self) -> Read<()> {
         let is_guarded = !self.password.is_empty() || !self.token.is_empty() || self.users.is_some();
         match &self.empty_secret {
@@ -85,7 +85,7 @@ fn timeout(key: &str, node: &Node, report: &mut Report) -> Read<f64> {
     Ok(timeout)
 }
 
-/// The block at the top of the file.
+/// Reads the top-level block.
 pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> Read<()> {
     let auth = block(node, report)?;
     auth.check_secret()?;

@@ -1,4 +1,4 @@
-//! `cluster` and the flags beside it: where the other servers are.
+//! The `cluster` block and the cluster flags.
 
 use mainstem_net::config::TlsConfig;
 use mainstem_text::url::redact;
@@ -15,7 +15,7 @@ use super::schema::{self, Key, Kind};
 use super::tls;
 use crate::options::{ClusterOptions, ClusterTls};
 
-/// How a hash of bcrypt begins.
+/// Prefix of a bcrypt hash.
 const BCRYPT: &str = "$2";
 
 const CLUSTER: &[Key] = &[
@@ -73,22 +73,22 @@ const CLUSTER: &[Key] = &[
     },
 ];
 
-/// A `cluster` block with the flags over it, before its defaults.
+/// The `cluster` block with flags applied, before defaults.
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
     pub name: String,
     pub host: String,
-    /// 0: the server is alone. -1: any free port.
+    /// 0: clustering is disabled. -1: any free port.
     pub port: i64,
     pub advertise: String,
-    /// What the server says of itself, for streams' placement.
+    /// `server_tags`, for stream placement.
     pub tags: Vec<String>,
-    /// URLs of servers.
+    /// URLs of the other servers.
     pub routes: Vec<String>,
     pub tls: Option<ClusterTls>,
-    /// What other servers have to show.
+    /// Credentials that other servers must present.
     pub login: Option<Login>,
-    /// `--cluster`: a URL, `host:port` or a port, over the block's.
+    /// The value of `--cluster`: a URL, `host:port` or a port. It overrides the block.
     pub listen_flag: String,
 }
 
@@ -97,7 +97,7 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
     schema::check(CLUSTER, map, report);
     let cluster = &mut draft.cluster;
     for (key, node) in map.iter() {
-        // What is wrong with a value was reported above.
+        // Invalid values were already reported by `schema::check`.
         match key.to_lowercase().as_str() {
             "no_advertise" => draft.no_advertise = switch(node).unwrap_or_default(),
             "name" => cluster.name = text(node).unwrap_or_default().to_owned(),
@@ -126,7 +126,7 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
     Ok(())
 }
 
-/// One user. Without a name there is none, as in nats-server.
+/// Reads the route credentials. As in nats-server, a block without a user name configures none.
 fn login(node: &Node, report: &mut Report) -> Read<Option<Login>> {
     let auth = authorization::block(node, &mut Report::default())?;
     auth.check_secret()?;
@@ -143,7 +143,7 @@ fn login(node: &Node, report: &mut Report) -> Read<Option<Login>> {
     Ok(Some(login).filter(|login| !login.user.is_empty()))
 }
 
-/// Each side shows a certificate and checks the other's, whatever `verify` says, as in nats-server.
+/// Converts the route TLS settings. As in nats-server, routes always use mutual TLS, regardless of `verify`.
 fn files(tls: TlsConfig, node: &Node, report: &mut Report) -> Read<ClusterTls> {
     if !tls.pinned_certs.is_empty() {
         report.refuse(node, "certificate pinning for routes");
@@ -167,10 +167,10 @@ impl Cluster {
         self.port != 0 || !self.listen_flag.is_empty()
     }
 
-    /// The options, with nats-server's defaults.
+    /// Applies nats-server's defaults and returns the options.
     ///
     /// # Errors
-    /// One line in nats-server's words.
+    /// A one-line message in nats-server's wording.
     pub(super) fn resolve(mut self) -> Result<ClusterOptions, String> {
         if !self.listen_flag.is_empty() {
             let flag = std::mem::take(&mut self.listen_flag);
@@ -182,7 +182,7 @@ impl Cluster {
                 false => Err("solicited routes require cluster capabilities, e.g. --cluster".into()),
             };
         }
-        // Others are shown what their URLs say, and those without a word what this one asks of them.
+        // Present the credentials from the route URLs or, if they have none, those that this server requires.
         let shown = self.routes.iter().find_map(|route| login_of(route));
         let host = if self.host.is_empty() {
             DEFAULT_HOST
@@ -213,7 +213,7 @@ impl Cluster {
             self.port = port;
             return Ok(());
         }
-        // The flag says all of it.
+        // The flag replaces the block's credentials too.
         self.login = login_of(flag).filter(|login| !login.password.is_empty());
         if flag.contains('@') && self.login.is_none() {
             return Err("expected cluster password to be set".into());
@@ -228,7 +228,7 @@ impl Cluster {
     }
 }
 
-/// `host:port` of a route's URL.
+/// Extracts `host:port` from a route URL.
 fn address(route: &str) -> Result<String, String> {
     let address = without_scheme(route);
     match split_host_port(address) {
@@ -237,7 +237,7 @@ fn address(route: &str) -> Result<String, String> {
     }
 }
 
-/// User and password of a URL, in which some letters are written as `%40`.
+/// Extracts the percent-decoded user and password from a URL.
 fn login_of(url: &str) -> Option<Login> {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
@@ -249,7 +249,7 @@ fn login_of(url: &str) -> Option<Login> {
     })
 }
 
-/// What stands behind the scheme and the password of a URL, before its path.
+/// Strips the scheme, credentials and path from a URL.
 fn without_scheme(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let rest = rest.rsplit_once('@').map_or(rest, |(_, rest)| rest);

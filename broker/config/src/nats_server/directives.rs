@@ -1,4 +1,4 @@
-//! The keys at the top of the file.
+//! The top-level keys of the configuration file.
 
 use mainstem_text::duration::{self, SECOND};
 use nats_conf::{Map, Node, Value};
@@ -10,10 +10,10 @@ use super::reading::{
 use super::schema;
 use super::{accounts, authorization, cluster, jetstream, mqtt, tls, unbuilt, websocket};
 
-/// Shortest lame duck mode.
+/// Minimum `lame_duck_duration`.
 const MIN_LAME_DUCK_NS: i64 = 30 * SECOND;
 
-/// Reads a whole file over what `draft` holds.
+/// Reads all top-level keys into `draft`.
 pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
     report.each_key(file, |report, key, written, node| {
         let is_read = listeners(draft, key, node, report)?
@@ -29,7 +29,7 @@ pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
     });
 }
 
-/// Each of these functions says whether the key is one of its own.
+/// Reads a listener key. Like the functions below, returns whether it recognized `key`.
 fn listeners(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Read<bool> {
     match key {
         "listen" => {
@@ -68,7 +68,7 @@ fn logging(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Re
     match key {
         "debug" => draft.debug = switch(node)?,
         "trace" => draft.trace = switch(node)?,
-        // It adds what nats-server's own clients say: there are none here.
+        // In nats-server, this also traces its internal clients, which do not exist here.
         "trace_verbose" => draft.trace = switch(node)?,
         "trace_headers" => {
             draft.trace = switch(node)?;
@@ -132,7 +132,7 @@ fn limits(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Rea
     Ok(true)
 }
 
-/// Numbers that nats-server keeps in 32 bits.
+/// Reads an integer that nats-server stores in 32 bits.
 fn small(key: &str, node: &Node) -> Read<i64> {
     let number = whole(node)?;
     if number > i64::from(i32::MAX) {
@@ -251,7 +251,7 @@ fn ocsp_cache(node: &Node, report: &mut Report) -> Read<()> {
     Ok(())
 }
 
-/// Keys that tune or describe what nats-server does inside, or say something only to features that are not there.
+/// Type-checks and ignores keys that tune nats-server's internals, or only affect unsupported features.
 fn without_effect(key: &str, node: &Node) -> Read<bool> {
     match key {
         "disable_sublist_cache" | "no_sublist_cache" | "no_fast_producer_stall" => {

@@ -1,5 +1,5 @@
-//! Options between reading and their defaults. A zero or an empty text means that nobody said anything, as in
-//! nats-server: `port: 0` is the default port.
+//! Options as read from flags and the file, before defaults are applied. As in nats-server, zero or an empty string means unset:
+//! `port: 0` is the default port.
 
 use mainstem_core::config::{AccountConfig, UserConfig};
 
@@ -14,7 +14,7 @@ use crate::options::{AccountStreams, StreamLimits};
 
 pub(super) const DEFAULT_HOST: &str = "0.0.0.0";
 
-/// What flags and file say so far; what comes later wins.
+/// The settings read so far. Later values override earlier ones.
 #[derive(Debug, Default)]
 pub(super) struct Draft {
     pub host: String,
@@ -26,11 +26,11 @@ pub(super) struct Draft {
 
     pub debug: bool,
     pub trace: bool,
-    /// Headers of messages, and no payloads.
+    /// Trace message headers, but not payloads.
     pub trace_headers: bool,
     /// 0: no limit.
     pub max_traced_bytes: i64,
-    /// Log lines without a time stamp.
+    /// Omit timestamps from log lines.
     pub no_log_time: bool,
     pub log_time_utc: bool,
     pub log_file: String,
@@ -44,18 +44,18 @@ pub(super) struct Draft {
 
     pub accounts: Vec<AccountConfig>,
     pub users: Vec<UserConfig>,
-    /// One user for all.
+    /// The single user that all clients share.
     pub user: String,
     pub password: String,
     pub token: String,
     pub auth_timeout_seconds: f64,
-    /// There is an `authorization` block.
+    /// Whether the file has an `authorization` block.
     pub has_authorization: bool,
     pub no_auth_user: String,
     pub system_account: String,
 
     pub tls: Option<Tls>,
-    /// TLS by flags, over the file's.
+    /// TLS flags, which override the file.
     pub flag_tls: FlagTls,
     pub allow_non_tls: bool,
     pub websocket: Websocket,
@@ -64,7 +64,7 @@ pub(super) struct Draft {
     pub max_control_line: i64,
     pub max_payload: i64,
     pub max_pending: i64,
-    /// 0: none at all; below that: no limit.
+    /// 0: no connections are allowed; negative: no limit.
     pub max_connections: Option<i64>,
     pub max_subscriptions: i64,
     pub max_subscription_tokens: i64,
@@ -80,30 +80,30 @@ pub(super) struct Draft {
     pub cluster: Cluster,
 }
 
-/// `--tls` and its companions.
+/// `--tls` and the related flags.
 #[derive(Debug, Default)]
 pub(super) struct FlagTls {
-    /// `Some(false)`: off, whatever the file says.
+    /// `Some(false)` disables TLS, regardless of the file.
     pub on: Option<bool>,
     pub verify: bool,
     pub cert_file: String,
     pub key_file: String,
     pub ca_file: String,
-    /// One of the flags was given.
+    /// Whether any TLS flag was given.
     pub given: bool,
 }
 
-/// What JetStream may use.
+/// JetStream settings and limits.
 #[derive(Debug)]
 pub(super) struct JetStream {
     pub enabled: bool,
     pub domain: String,
     pub strict: bool,
-    /// `None`: nobody said; below zero: three quarters of what there is.
+    /// `None`: unset; negative: 75% of what is available.
     pub max_memory: Option<i64>,
     pub max_store: Option<i64>,
     pub limits: StreamLimits,
-    /// Accounts that have it.
+    /// Accounts with JetStream enabled.
     pub accounts: Vec<AccountStreams>,
 }
 
@@ -122,7 +122,7 @@ impl Default for JetStream {
 }
 
 impl Draft {
-    /// The file may name the folder once, and not at all when a flag does.
+    /// Sets the store directory. It is an error if the file or a flag has already set it.
     pub fn set_store_dir(&mut self, node: &Node, folder: &str) -> Read<()> {
         if !self.store_dir.is_empty() {
             return Err(complaint(node, "Duplicate 'store_dir' configuration"));
@@ -132,7 +132,7 @@ impl Draft {
     }
 }
 
-/// A port to bind; -1 asks the system for one.
+/// Validates a port to bind; -1 means any free port.
 pub(super) fn port(port: i64) -> Result<u16, String> {
     match port {
         -1 => Ok(0),

@@ -1,11 +1,11 @@
-//! Files and the environment, with errors in Go's words, which nats-server prints as they are.
+//! File and environment access, with errors in Go's wording, which nats-server prints verbatim.
 
 use std::io;
 use std::path::Path;
 
 use nats_conf::Source;
 
-/// The disk and the environment of this process.
+/// The real file system and process environment.
 pub(super) struct Disk;
 
 impl Source for Disk {
@@ -29,7 +29,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     })
 }
 
-/// `no such file or directory`, without Rust's capital and number.
+/// Formats an OS error as Go does, in lower case and without the error number: `no such file or directory`.
 pub(super) fn system_error(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -40,7 +40,7 @@ pub(super) fn system_error(error: &io::Error) -> String {
         .unwrap_or_default()
 }
 
-/// Checks that a file can be read and holds something in PEM form; what it is, the listener finds out.
+/// Whether the file contains a PEM block. Its contents are validated later, by the listener.
 pub(super) fn has_pem(path: &Path) -> Result<bool, String> {
     let bytes = read(path)?;
     Ok(bytes.windows(11).any(|window| window == b"-----BEGIN "))

@@ -1,5 +1,5 @@
-//! The command line, as Go's `flag` package reads it: `-x` and `--x` are the same, values come after `=` or as the
-//! next argument, a switch takes a value only after `=`, and the first argument that is no flag ends the flags.
+//! Parses the command line as Go's `flag` package does: `-x` and `--x` are equivalent, a value follows `=` or is the next
+//! argument, a boolean takes a value only after `=`, and the first non-flag argument ends the flags.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use super::draft::Draft;
 use crate::secret;
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Switch,
@@ -15,7 +15,7 @@ enum Kind {
     Text,
 }
 
-/// All flags: names of the same setting, the first one is what the code calls it.
+/// All flags, each with its aliases. The first name is the one used in this code.
 const FLAGS: &[(&[&str], Kind)] = &[
     (&["help", "h"], Kind::Switch),
     (&["version", "v"], Kind::Switch),
@@ -69,18 +69,18 @@ enum Value {
     Text(String),
 }
 
-/// The flags given; of one given twice, the last.
+/// The parsed flags. If a flag is repeated, the last value wins.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Flags {
     values: HashMap<&'static str, Value>,
-    /// What follows the flags.
+    /// The positional arguments after the flags.
     pub rest: Vec<String>,
 }
 
-/// Reads the arguments, the program's name left out.
+/// Parses the arguments, without the program name.
 ///
 /// # Errors
-/// Go's words on the first argument that is wrong.
+/// Go's message for the first invalid argument.
 pub(super) fn parse(args: &[OsString]) -> Result<Flags, String> {
     let mut flags = Flags::default();
     let mut args = args.iter().map(|arg| arg.to_string_lossy().into_owned());
@@ -138,10 +138,10 @@ impl Kind {
     }
 }
 
-/// Flags with a secret, and what it is.
+/// Flags that take a secret, each with the noun used in errors.
 const SECRETS: &[(&str, &str)] = &[("auth", "token"), ("pass", "password")];
 
-/// Decimal, or with one of Go's prefixes (0x, 0o, 0b, 0).
+/// Parses an integer: decimal, or with one of Go's prefixes (0x, 0o, 0b, 0).
 fn whole(text: &str) -> Result<i64, &'static str> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
@@ -189,7 +189,7 @@ impl Flags {
     }
 
     /// # Errors
-    /// A secret is given and empty, as templates write a variable that is not set: everybody would get in.
+    /// A secret is empty, as a template writes it for an unset variable. Accepting it would disable authentication.
     pub fn check_secrets(&self) -> Result<(), String> {
         let empty = |name| self.text(name).is_some_and(|text| secret::read(text).is_none());
         match SECRETS.iter().find(|(name, _)| empty(name)) {
@@ -200,7 +200,7 @@ impl Flags {
         }
     }
 
-    /// Puts the flags over what `draft` holds.
+    /// Overrides the values in `draft` with the flags.
     pub fn apply(&self, draft: &mut Draft) {
         for (name, target) in [
             ("addr", &mut draft.host),
@@ -264,7 +264,7 @@ impl Flags {
         draft.trace = trace.unwrap_or(draft.trace);
     }
 
-    /// Flags that were given and have no effect yet.
+    /// Returns a warning for each given flag that is not supported.
     pub fn unbuilt(&self) -> Vec<String> {
         let settings = [
             ("log_size_limit", "rotating the log file"),

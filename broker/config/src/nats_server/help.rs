@@ -1,11 +1,11 @@
-//! What `--help` and `--help_tls` print.
+//! Output of `--version`, `--help` and `--help_tls`.
 
 use super::tls::{CIPHER_SUITES, CURVES};
 
-/// Answer to `--version`.
+/// Output of `--version`.
 pub(super) const VERSION: &str = "nats-server: v2.14.5\n";
 
-/// Answer to `--help`, and to a wrong flag.
+/// Output of `--help`, also printed after an invalid flag.
 pub(super) const USAGE: &str = "
 Usage: nats-server [options]
 
@@ -63,7 +63,7 @@ Other:
 
 ";
 
-/// Answer to `--help_tls`.
+/// Returns the output of `--help_tls`.
 pub(super) fn tls() -> String {
     let list = |names: &[&str]| {
         names

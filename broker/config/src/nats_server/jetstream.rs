@@ -1,4 +1,4 @@
-//! `jetstream`: checked key by key, remembered as asked for, and without an effect until streams are built.
+//! The `jetstream` block, at the top level and in accounts.
 
 use mainstem_text::duration;
 use nats_conf::{Node, Value};
@@ -160,7 +160,7 @@ const ACCOUNT: &[Key] = &[
     },
 ];
 
-/// The block at the top of the file.
+/// Reads the top-level block.
 pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> Read<()> {
     let Value::Map(map) = &node.value else {
         draft.jetstream.enabled = is_enabled(node)?;
@@ -188,7 +188,7 @@ fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
         }
         "max_file_store" | "max_file" => jetstream.max_store = Some(schema::size(key, node)?),
         "key" | "ek" | "encryption_key" | "tpm" => report.refuse(node, "encryption at rest"),
-        // What is acknowledged is synced, always.
+        // Ignored: acknowledged writes are always fsynced, and a cipher needs a key, which is refused above.
         "sync" | "sync_interval" | "cipher" => {}
         "prev_key" | "prev_ek" | "prev_encryption_key" => {}
         "limits" => {
@@ -202,7 +202,7 @@ fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
     Ok(())
 }
 
-/// A value of the wrong type was complained about before. What is not positive is no limit.
+/// Reads one key of `limits`. Type errors were already reported. A value that is not positive means no limit.
 fn limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report) {
     let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
     let count = || {
@@ -234,7 +234,7 @@ fn limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report)
     }
 }
 
-/// What an account may use of it; `None`: the account does not have it.
+/// Reads an account's JetStream limits; `None` if JetStream is disabled for it.
 pub(super) fn of_account(name: &str, node: &Node, report: &mut Report) -> Read<Option<AccountStreams>> {
     let mut account = AccountStreams {
         name: name.to_owned(),
@@ -250,14 +250,14 @@ pub(super) fn of_account(name: &str, node: &Node, report: &mut Report) -> Read<O
     Ok(Some(account))
 }
 
-/// A value of the wrong type was complained about before.
+/// Reads one of an account's limits. Type errors were already reported.
 fn account_key(account: &mut AccountStreams, key: &str, node: &Node) {
     let bytes = whole(node).ok().and_then(|bytes| u64::try_from(bytes).ok());
     let count = bytes.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
     match key {
         "max_memory" | "max_mem" | "mem" | "memory" => account.max_memory_bytes = bytes,
         "max_store" | "max_file" | "max_disk" | "store" | "disk" => account.max_store_bytes = bytes,
-        // In this file 0 is no limit.
+        // In nats-server's format, 0 means no limit.
         "max_streams" | "streams" => account.max_streams = count.filter(|count| *count > 0),
         "max_consumers" | "consumers" => account.max_consumers = count,
         "max_ack_pending" => account.max_ack_pending = count,

@@ -1,19 +1,20 @@
-//! The process in the manner of nats-server 2.14: its flags, its configuration file, its words.
+//! nats-server 2.14 compatibility mode: its flags, configuration file format and error messages.
 //!
-//! Flags are applied before the file and once more after it, as nats-server does, so that they win and so that a
-//! file cannot contradict them unnoticed. A directive that has no effect yet ends up in [`Options::warnings`]; one
-//! whose silent absence would leave a door open (authentication by JWT or callout, shared and mapped subjects, OCSP,
-//! trusted proxies) is an error like any other, with its place in the file.
+//! As in nats-server, flags are applied both before and after the file, so that they take precedence and conflicts with the file
+//! are detected. An unsupported directive becomes one of the [`Options::warnings`], unless ignoring it would weaken security
+//! (JWT or callout authentication, shared and mapped subjects, OCSP, trusted proxies). That is an error, reported with its
+//! location in the file.
 //!
-//! Where this deviates from nats-server 2.14.5:
-//! - Complaints come in the order of the file, and all of a block's are shown (there: any order, the first of some).
-//! - A complaint about a permission's subject always has its place.
-//! - A password without a user is refused, and so is an empty token or password; there they let everyone in. Only
-//!   one of `users` may have `""`, where no variable stands for it.
-//! - `max_connections` below 0 is no limit; there it lets nobody in, as 0 does in both.
-//! - `--signal` takes no process id below 1; there `stop=-1` kills every process.
-//! - Problems found after the file was read (a port that does not exist, monitoring without its TLS) end the start
-//!   before any port is bound.
+//! Differences from nats-server 2.14.5:
+//! - Errors are reported in file order, and all errors of a block are shown. nats-server uses any order, and stops at the first
+//!   in some blocks.
+//! - An error about a permission's subject always includes its location.
+//! - A password without a user is refused, and so is an empty token or password; nats-server then admits everyone. Only an entry
+//!   of `users` may have the password `""`, and only if it does not come from a variable.
+//! - A negative `max_connections` means no limit; in nats-server it admits no client, as 0 does in both.
+//! - `--signal` rejects process IDs below 1; in nats-server, `stop=-1` kills every process.
+//! - Problems found after the file is read (an invalid port, HTTPS monitoring without TLS) abort startup before any port is
+//!   bound.
 
 mod accounts;
 mod authorization;
@@ -47,22 +48,21 @@ use draft::Draft;
 use flags::Flags;
 use reading::Report;
 
-/// The folder of streams where nobody names one, the same for all servers of a machine.
+/// Returns the default stream directory, which is the same for all servers on a machine.
 pub fn default_store_dir() -> PathBuf {
     std::env::temp_dir().join("nats")
 }
 
-/// What the command line asks for.
+/// The action that the command line selects.
 #[derive(Debug)]
 pub enum Command {
     /// Run the server.
     Run(Box<Options>),
-    /// Print this to standard output and leave with the code.
+    /// Print the text to standard output, and exit with the code.
     Print(String, u8),
-    /// Send a signal with [`Signal::send`] and leave.
+    /// Send a signal with [`Signal::send`] and exit.
     Signal(Signal),
-    /// The configuration file is valid: if a start would not fail either, print this line to standard error and leave
-    /// with 0.
+    /// The configuration file is valid. If the startup checks also pass, print this line to standard error and exit with 0.
     TestConfig(String, Box<Options>),
 }
 
@@ -71,21 +71,21 @@ pub enum Command {
 pub struct Signal(String);
 
 impl Signal {
-    /// Sends it.
+    /// Sends the signal.
     ///
     /// # Errors
-    /// No such process, no such signal, not permitted.
+    /// The process or signal is unknown, or permission is denied.
     pub fn send(&self) -> Result<(), Failure> {
         signal::send(&self.0).map_err(|reason| Failure::new(&reason))
     }
 }
 
-/// An end before the server runs, as nats-server ends then.
+/// A startup failure, with nats-server's output and exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// For standard error; one line end is still to be added.
+    /// Text for standard error, without the final newline.
     pub message: String,
-    /// For standard output, as it is.
+    /// Text for standard output, printed verbatim.
     pub output: String,
     pub exit_code: u8,
 }
@@ -99,7 +99,7 @@ impl Failure {
         }
     }
 
-    /// A wrong flag: Go prints what is wrong and the usage, which ends nats-server with 0.
+    /// An invalid flag. As in nats-server, this prints the error and the usage text, and exits with 0.
     fn usage(reason: String) -> Self {
         Self {
             message: reason,
@@ -108,7 +108,7 @@ impl Failure {
         }
     }
 
-    /// Prints both texts and gives the code to end with.
+    /// Prints both texts and returns the exit code.
     pub fn print(&self) -> ExitCode {
         eprintln!("{}", self.message);
         print!("{}", self.output);
@@ -116,10 +116,10 @@ impl Failure {
     }
 }
 
-/// Reads the command line, the program's name left out, and the file it names.
+/// Parses the arguments (without the program name) and the configuration file that they name.
 ///
 /// # Errors
-/// What nats-server prints, and its exit code.
+/// The message and exit code that nats-server would produce.
 pub fn parse(args: &[OsString]) -> Result<Command, Failure> {
     let flags = flags::parse(args).map_err(Failure::usage)?;
     if flags.is_on("version") {
@@ -150,16 +150,16 @@ pub fn parse(args: &[OsString]) -> Result<Command, Failure> {
     Ok(Command::Run(Box::new(options)))
 }
 
-/// Reads the file of a running server again, with the same flags over it.
+/// Rereads a running server's configuration file, and reapplies its original flags.
 ///
 /// # Errors
-/// What is wrong with the file, one line or more, each with its place.
+/// The file's errors, one per line, each with its location.
 pub fn reload(options: &Options) -> Result<Options, String> {
     let flags = flags::parse(&options.command_line)?;
     load(&flags, &options.command_line).map_err(|reason| reason.trim_end().to_owned())
 }
 
-/// What the file says, and what was wrong with it.
+/// A parsed configuration file, with its digest and diagnostics.
 struct File {
     draft: Draft,
     digest: String,
@@ -186,7 +186,7 @@ fn read_file(flags: &Flags, path: &str) -> Result<File, String> {
     })
 }
 
-/// Warnings first, each on a line of its own.
+/// Formats warnings and then errors, one per line.
 fn lines(report: &Report) -> String {
     report
         .warnings
@@ -200,7 +200,7 @@ fn config_path(flags: &Flags) -> Option<&str> {
     flags.text("config").filter(|path| !path.is_empty())
 }
 
-/// `-t`: a warning about the file is as bad as an error.
+/// Implements `-t`, for which warnings count as errors.
 fn test(flags: &Flags) -> Result<String, String> {
     let Some(path) = config_path(flags) else {
         return Err("must specify [-c, --config] option to check configuration file syntax".into());

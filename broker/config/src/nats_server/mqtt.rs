@@ -1,4 +1,4 @@
-//! `mqtt`: a listener for MQTT clients.
+//! The `mqtt` block: the listener for MQTT clients.
 
 use front_mqtt::config::MqttConfig;
 use nats_conf::Node;
@@ -8,20 +8,20 @@ use super::reading::{Read, Report, host_port, map_or, text, whole};
 use super::tls::{self, Tls};
 use super::unbuilt;
 
-/// An `mqtt` block, before its defaults.
+/// An `mqtt` block, before defaults are applied.
 #[derive(Debug, Default)]
 pub(super) struct Mqtt {
     host: String,
     /// 0: no listener. -1: any free port.
     port: i64,
     tls: Option<Tls>,
-    /// 0: nobody said.
+    /// 0: unset.
     max_ack_pending: i64,
 }
 
 pub(super) fn directive(mqtt: &mut Mqtt, node: &Node, report: &mut Report) -> Read<()> {
     unbuilt::mqtt(node, report)?;
-    // What is wrong was said there.
+    // The call above has reported all errors, so discard those of this second pass.
     let mut said = Report::default();
     said.each_key(map_or(node, "")?, |said, key, _, node| mqtt.key(key, node, said));
     Ok(())
@@ -43,7 +43,7 @@ impl Mqtt {
         Ok(())
     }
 
-    /// The listener, if there is one.
+    /// Applies defaults. Without a port, MQTT is disabled.
     pub fn resolve(self) -> Result<MqttConfig, String> {
         let own = MqttConfig::default();
         if self.port == 0 {

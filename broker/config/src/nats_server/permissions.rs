@@ -1,4 +1,4 @@
-//! `permissions`: what a user may publish and subscribe to.
+//! The `permissions` block: the subjects that a user may publish and subscribe to.
 
 use mainstem_core::config::{Permissions, ResponsePermission, SubjectPermission};
 use mainstem_text::duration;
@@ -27,7 +27,7 @@ pub(super) fn permissions(node: &Node, report: &mut Report) -> Read<Permissions>
         }
         Ok(())
     });
-    // Being allowed to answer takes the general permission away, if there is no list of what is allowed.
+    // Without an explicit allow list, `allow_responses` denies all other publishing.
     if permissions.allow_responses.is_some() {
         permissions.publish.allow.get_or_insert_default();
     }
@@ -40,7 +40,7 @@ fn unknown(key: &str, node: &Node, place: &str, report: &mut Report) {
     }
 }
 
-/// One subject, an array of them, or a map with `allow` and `deny`.
+/// Reads one subject, an array of subjects, or a map with `allow` and `deny`.
 fn subjects(node: &Node, with_queue: bool, report: &mut Report) -> Read<SubjectPermission> {
     let mut permission = SubjectPermission::default();
     let Value::Map(map) = &node.value else {
@@ -64,7 +64,7 @@ fn subjects(node: &Node, with_queue: bool, report: &mut Report) -> Read<SubjectP
     Ok(permission)
 }
 
-/// nats-server takes an empty list for no list.
+/// nats-server treats an empty allow list as absent, which allows everything.
 fn allowed(subjects: Vec<String>) -> Option<Vec<String>> {
     (!subjects.is_empty()).then_some(subjects)
 }
@@ -132,7 +132,7 @@ fn expiry_ns(node: &Node) -> Read<i64> {
     }
 }
 
-/// A value as an error shows it.
+/// Formats a value for an error message.
 pub(super) fn shown(value: &Value) -> String {
     match value {
         Value::String(text) | Value::Datetime(text) => text.clone(),

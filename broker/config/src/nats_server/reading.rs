@@ -1,25 +1,24 @@
-//! Values of the file with the type a key wants, and the list of what is wrong with the file.
+//! Typed accessors for values of the file, and the report that collects errors and warnings.
 //!
-//! A value of the wrong type reads as Go's failed type assertion, because that is what nats-server prints.
+//! A type mismatch is worded as Go's failed type assertion, because that is what nats-server prints.
 
 use std::fmt::Display;
 
 use mainstem_text::duration::{self, SECOND};
 use nats_conf::{Map, Node, Value};
 
-/// One line on what is wrong, its place first.
+/// A one-line error message that starts with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Complaint(pub String);
 
-/// What reading a key gives.
 pub(super) type Read<T> = Result<T, Complaint>;
 
-/// Complains about the value at `node`.
+/// Builds an error located at `node`.
 pub(super) fn complaint(node: &Node, reason: impl Display) -> Complaint {
     Complaint(format!("{}: {reason}", node.at))
 }
 
-/// Complains about a token or password that is given and empty.
+/// Builds the error for a token or password that is present but empty.
 pub(super) fn empty_secret(what: &str, node: &Node) -> Complaint {
     complaint(
         node,
@@ -27,13 +26,13 @@ pub(super) fn empty_secret(what: &str, node: &Node) -> Complaint {
     )
 }
 
-/// Everything wrong with a file: nats-server tells it all at once.
+/// All errors and warnings of a file, which nats-server reports together.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub errors: Vec<String>,
-    /// What nats-server warns about too; these fail `-t`.
+    /// Warnings that nats-server also gives. These fail `-t`.
     pub warnings: Vec<String>,
-    /// What only we warn about, such as what has no effect here yet; these pass `-t`.
+    /// Warnings specific to Mainstem, such as for unsupported settings. These do not fail `-t`.
     pub unbuilt: Vec<String>,
 }
 
@@ -53,7 +52,7 @@ impl Report {
             .push(format!("{}: invalid use of field {key:?}: {reason}", node.at));
     }
 
-    /// A directive without an effect.
+    /// Warns that a directive is unsupported and ignored.
     pub fn not_built(&mut self, node: &Node, what: &str) {
         self.unbuilt.push(format!(
             "{}: {what} is not supported: the setting has no effect",
@@ -61,7 +60,7 @@ impl Report {
         ));
     }
 
-    /// A directive whose silent absence would leave a door open.
+    /// Reports an error for an unsupported directive that would be unsafe to ignore.
     pub fn refuse(&mut self, node: &Node, what: &str) {
         self.error(complaint(
             node,
@@ -69,7 +68,8 @@ impl Report {
         ));
     }
 
-    /// Reads all keys of a map; one that cannot be read does not keep the others from being read.
+    /// Calls `read` for each entry, with the key in lower case and as written. An error is recorded and does not stop the
+    /// iteration.
     pub fn each_key(&mut self, map: &Map, mut read: impl FnMut(&mut Self, &str, &str, &Node) -> Read<()>) {
         for (key, node) in map.iter() {
             if let Err(complaint) = read(self, &key.to_lowercase(), key, node) {
@@ -79,7 +79,7 @@ impl Report {
     }
 }
 
-/// What Go calls the type of a value.
+/// Returns Go's name for the value's type.
 pub(super) fn go_type(value: &Value) -> &'static str {
     match value {
         Value::String(_) => "string",
@@ -135,7 +135,7 @@ pub(super) fn map(node: &Node) -> Read<&Map> {
     }
 }
 
-/// A map, or a complaint in the words that the directive has for it; `%T` stands for the type found.
+/// Returns the node as a map, or else the error `expected`, with `%T` replaced by the actual type.
 pub(super) fn map_or<'n>(node: &'n Node, expected: &str) -> Read<&'n Map> {
     match &node.value {
         Value::Map(map) => Ok(map),
@@ -143,7 +143,7 @@ pub(super) fn map_or<'n>(node: &'n Node, expected: &str) -> Read<&'n Map> {
     }
 }
 
-/// The same for an array.
+/// Like [`map_or`], for an array.
 pub(super) fn array_or<'n>(node: &'n Node, expected: &str) -> Read<&'n [Node]> {
     match &node.value {
         Value::Array(nodes) => Ok(nodes),
@@ -151,7 +151,7 @@ pub(super) fn array_or<'n>(node: &'n Node, expected: &str) -> Read<&'n [Node]> {
     }
 }
 
-/// Nanoseconds. A number without a unit counts seconds and is warned about.
+/// Reads a duration in nanoseconds. A bare number means seconds, and produces a warning.
 pub(super) fn duration_ns(field: &str, node: &Node, report: &mut Report) -> Read<i64> {
     match &node.value {
         Value::String(text) => duration::parse(text)
@@ -164,7 +164,7 @@ pub(super) fn duration_ns(field: &str, node: &Node, report: &mut Report) -> Read
     }
 }
 
-/// Seconds: a number, or a duration. `place` names the block in the complaint.
+/// Reads a timeout in seconds from a number or a duration. `block` names the enclosing block in errors.
 pub(super) fn seconds(place: &str, node: &Node) -> Read<f64> {
     match &node.value {
         Value::Integer(seconds) => Ok(*seconds as f64),
@@ -183,7 +183,7 @@ pub(super) fn seconds(place: &str, node: &Node) -> Read<f64> {
     }
 }
 
-/// One text or an array of texts.
+/// Reads a string or an array of strings.
 pub(super) fn texts(field: &str, node: &Node, report: &mut Report) -> Read<Vec<String>> {
     let nodes = match &node.value {
         Value::String(text) => return Ok(vec![text.clone()]),

@@ -1,4 +1,4 @@
-//! From what was said to [`Options`]: defaults, checks across keys, and warnings.
+//! Turns a draft into [`Options`]: defaults, checks across keys, and warnings.
 
 use std::path::{Path, PathBuf};
 
@@ -22,21 +22,21 @@ use crate::topic_filters;
 
 const DEFAULT_PORT: u16 = 4222;
 const DEFAULT_AUTH_TIMEOUT_MS: u64 = 2_000;
-/// What TLS adds to the time a login may take.
+/// With TLS, the default authentication timeout is the TLS timeout plus this.
 const TLS_AUTH_EXTRA_MS: u64 = 1_000;
-/// Above this nats-server warns.
+/// nats-server warns about a larger `max_payload`.
 const DISCOURAGED_PAYLOAD_BYTES: usize = 8 << 20;
-/// What the front can take at most.
+/// The largest `max_payload` that the NATS frontend supports.
 const MAX_PAYLOAD_BYTES: usize = 64 << 20;
-/// Least bytes that may wait for one connection.
+/// Minimum `max_pending`.
 const MIN_PENDING_BYTES: usize = 64 << 10;
-/// Whom connections without credentials become when only the system account has users.
+/// The user assigned to connections without credentials when only the system account has users.
 const ANONYMOUS_USER: &str = "nats-anonymous";
 
-/// Checks the draft as nats-server does before it starts, and fills in defaults.
+/// Runs nats-server's startup checks on the draft, and applies defaults.
 ///
 /// # Errors
-/// One line in nats-server's words, without the program's name.
+/// A one-line message in nats-server's wording, without the program name.
 pub(super) fn options(mut draft: Draft) -> Result<Options, String> {
     let cluster = std::mem::take(&mut draft.cluster).resolve()?;
     let tls = listener_tls(&mut draft)?;
@@ -112,7 +112,7 @@ fn set(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// The listener's TLS: the flags' certificate with what else the file says.
+/// Resolves the client listener's TLS. Flags replace the file's certificate settings, and its other TLS settings remain.
 fn listener_tls(draft: &mut Draft) -> Result<Option<TlsConfig>, String> {
     let file = draft.tls.take();
     let flags = &draft.flag_tls;
@@ -191,7 +191,7 @@ fn nats(
     check_advertise(&draft.client_advertise)?;
     let max_payload_bytes = match draft.max_payload {
         0 => default.max_payload_bytes,
-        // Any negative number: no limit but what one connection may hold.
+        // A negative value means unlimited, which is capped at `max_pending`.
         bytes => usize::try_from(bytes).unwrap_or(max_pending_bytes.min(MAX_PAYLOAD_BYTES)),
     };
     if max_payload_bytes > MAX_PAYLOAD_BYTES {
@@ -204,7 +204,7 @@ fn nats(
             "Maximum payloads over 8.00 MB are generally discouraged and could lead to poor performance";
         warnings.push(line.into());
     }
-    // Below zero there is no limit, for which the front has 0.
+    // A negative value means no limit, which the frontend represents as 0.
     let limit = |number: i64| usize::try_from(number).unwrap_or(0);
     let tls_timeout_ms = tls.as_ref().map_or(tls::DEFAULT_TIMEOUT_MS, |tls| tls.timeout_ms);
     Ok(NatsConfig {
@@ -252,7 +252,7 @@ fn nats(
     })
 }
 
-/// A host, with or without a port.
+/// Checks that `advertise` is a host, with or without a port.
 fn check_advertise(advertise: &str) -> Result<(), String> {
     let is_host = !advertise.contains(':') || (advertise.starts_with('[') && advertise.ends_with(']'));
     let reason = match split_host_port(advertise) {
@@ -290,7 +290,7 @@ fn admin(draft: &Draft, has_tls: bool) -> Result<AdminConfig, String> {
     })
 }
 
-/// `/a/b` of `a//b/`, and nothing of `/`.
+/// Normalizes a base path: `a//b/` becomes `/a/b`, and `/` becomes empty.
 fn base_path(written: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in written.split('/') {
@@ -336,7 +336,7 @@ fn auth(
         if !is_known {
             return Err("error resolving system account: account missing".into());
         }
-        // A system account alone does not mean that all others have to log in.
+        // If the system account is the only one, other clients may still connect without credentials.
         let is_alone = accounts.iter().all(|account| account.name == *name);
         if is_alone && has_system_user(&users, name) && no_auth_user.is_none() && !draft.has_authorization {
             let mut anonymous = ANONYMOUS_USER.to_owned();
@@ -383,7 +383,7 @@ fn has_system_user(users: &[UserConfig], system_account: &str) -> bool {
     users.iter().any(|user| user.account == system_account)
 }
 
-/// Where certificates name the users, one without a password has no other way in.
+/// With `verify_and_map`, a user without a password can only authenticate by certificate.
 fn use_certificate(user: &mut UserConfig) {
     if user.credential == Credential::Password(String::new()) {
         user.credential = Credential::Certificate;
@@ -411,7 +411,8 @@ fn check_no_auth_user(name: &str, users: &[UserConfig]) -> Result<(), String> {
     ))
 }
 
-/// Where there is no account but the global one, that has streams; else those that say so.
+/// Resolves the stream options. The global account has JetStream if no accounts besides the system account are defined;
+/// otherwise accounts must enable it.
 fn streams(draft: &Draft, auth: &AuthConfig) -> Result<StreamsOptions, String> {
     let system = auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
     if draft
@@ -426,7 +427,7 @@ fn streams(draft: &Draft, auth: &AuthConfig) -> Result<StreamsOptions, String> {
     }
     let others_enabled = auth.accounts.iter().all(|account| account.name == system);
     let jetstream = &draft.jetstream;
-    // Below zero, and zero where it was not said, mean what there is.
+    // Unset or negative limits select the default, a share of the available resources.
     let limit = |bytes: Option<i64>| bytes.and_then(|bytes| u64::try_from(bytes).ok());
     Ok(StreamsOptions {
         enabled: jetstream.enabled,
@@ -441,7 +442,7 @@ fn streams(draft: &Draft, auth: &AuthConfig) -> Result<StreamsOptions, String> {
     })
 }
 
-/// A store that is a file stops the start, also before there is anything to store.
+/// Fails startup if the store path is a file, even before anything needs to be stored.
 fn check_store_dir(draft: &Draft) -> Result<(), String> {
     if draft.jetstream.enabled && !draft.store_dir.is_empty() && Path::new(&draft.store_dir).is_file() {
         return Err("Can't start JetStream: storage directory is not a directory".into());

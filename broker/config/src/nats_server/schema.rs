@@ -1,4 +1,5 @@
-//! Blocks that have no effect yet are still checked: an unknown key or a wrong type is an error, as in nats-server.
+//! Declarative type checks for blocks, including unsupported ones. As in nats-server, an unknown key or a wrong type is an
+//! error.
 
 use mainstem_text::duration;
 use nats_conf::{Map, Node, Value};
@@ -9,51 +10,51 @@ use super::reading::{
 };
 use super::{authorization, permissions, tls};
 
-/// Keys of one type.
+/// A group of keys with the same value type.
 pub(super) struct Key {
     /// In lower case.
     pub names: &'static [&'static str],
     pub kind: Kind,
 }
 
-/// What a key's value must be.
+/// The expected type of a key's value.
 pub(super) enum Kind {
     Text,
-    /// A name, in which nats-server allows no blanks; the words of its complaint.
+    /// A name without spaces. Holds the error message.
     Name(&'static str),
     Switch,
     Whole,
-    /// A whole number from the first to the second, and the complaint when it is another.
+    /// An integer within the inclusive bounds. Also holds the error message.
     Range(i64, i64, &'static str),
-    /// One of these words in any case, and the complaint.
+    /// One of these words, ignoring case. Also holds the error message.
     Word(&'static [&'static str], &'static str),
-    /// Whole number or a text such as `10G`.
+    /// An integer, or a string such as `10G`.
     Size,
-    /// A duration, or seconds, which are warned about.
+    /// A duration, or a bare number of seconds, which produces a warning.
     Duration,
-    /// A duration as text.
+    /// A duration string.
     GoDuration,
     /// A duration or `always`.
     SyncInterval,
-    /// A number of seconds or a duration, in the block so named.
+    /// A number of seconds or a duration. Holds the block's name, for errors.
     Timeout(&'static str),
     HostPort,
     Texts,
     Urls,
-    /// A text or an array of texts.
+    /// A string or an array of strings.
     UrlOrUrls,
     Compression,
     WritePolicy,
     SwitchOrMap,
     Tls,
-    /// One user, of the block so named.
+    /// An authorization block with a single user. Holds the enclosing block's name, for errors.
     OneUser(&'static str),
     Permissions,
     /// A subject or an array of subjects.
     Subjects,
-    /// Another block, and the complaint when it is none.
+    /// A nested block with these keys. Also holds the error message for other types.
     Map(&'static [Key], &'static str),
-    /// An array of blocks, and the complaint when it is none.
+    /// An array of blocks with these keys. Also holds the error message for other types.
     Maps(&'static [Key], &'static str),
 }
 
@@ -127,7 +128,7 @@ fn maps(keys: &'static [Key], nodes: &[Node], report: &mut Report) -> Read<()> {
     Ok(())
 }
 
-/// Bytes.
+/// Reads a size in bytes.
 pub(super) fn size(key: &str, node: &Node) -> Read<i64> {
     let key = key.to_lowercase();
     let Value::String(size) = &node.value else {
@@ -202,7 +203,7 @@ fn compression(key: &str, node: &Node) -> Read<()> {
     }
 }
 
-/// What happens to a connection that cannot be written to in time.
+/// Reads `write_timeout`, the policy for a connection that misses its write deadline.
 pub(super) fn write_policy(node: &Node) -> Read<&str> {
     match text(node)? {
         policy @ ("default" | "close" | "retry") => Ok(policy),

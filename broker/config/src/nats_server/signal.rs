@@ -1,4 +1,4 @@
-//! `--signal stop=PID`: tells another process what to do.
+//! `--signal stop=PID`: sends a signal to another server process.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,14 +8,14 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::files;
 
-/// Name that processes are looked for by.
+/// The process name to search for when no PID is given.
 const PROCESS_NAME: &str = "nats-server";
 
-/// Sends what `--signal` asks for: a command, and behind `=` a process id, a file that holds one, or the start of
-/// ids with a `*` behind it. Without an id there must be exactly one process.
+/// Executes a `--signal` argument of the form `COMMAND[=TARGET]`. The target is a PID, a PID file, or a PID prefix followed by
+/// `*`. Without a target, exactly one server must be running.
 ///
 /// # Errors
-/// One or more lines in nats-server's words.
+/// One or more lines in nats-server's wording.
 pub(super) fn send(request: &str) -> Result<(), String> {
     let (command, target) = match request.split('=').collect::<Vec<_>>()[..] {
         [command] => (command, String::new()),
@@ -58,7 +58,7 @@ fn signal(command: &str) -> Result<Signal, String> {
     }
 }
 
-/// The processes that are meant. Ids below 1 would mean groups of processes, or all of them.
+/// Resolves the target to PIDs. Rejects IDs below 1, which would signal a process group or all processes.
 fn resolve(target: &str, running: impl Fn() -> Result<Vec<Pid>, String>) -> Result<Vec<Pid>, String> {
     let (prefix, is_pattern) = match target.strip_suffix('*') {
         Some(prefix) => (prefix, true),
@@ -94,7 +94,7 @@ fn resolve(target: &str, running: impl Fn() -> Result<Vec<Pid>, String>) -> Resu
     Ok(pids)
 }
 
-/// Ids of the other processes of that name.
+/// Returns the PIDs of the other processes named [`PROCESS_NAME`].
 fn running() -> Result<Vec<Pid>, String> {
     let unresolved = || "unable to resolve pid, try providing one".to_owned();
     let output = Command::new("pgrep")

@@ -1,6 +1,6 @@
-//! Subjects as a configuration's permissions may name them.
+//! Validation of the subjects in permissions.
 
-/// Whether `subject` is one nats-server takes in a permission: tokens without blanks, `>` only at the end.
+/// Whether nats-server accepts `subject` in a permission: non-empty tokens without whitespace, and `>` only at the end.
 pub(super) fn is_valid(subject: &str) -> bool {
     let mut ended = false;
     subject.split('.').all(|token| {
@@ -10,7 +10,7 @@ pub(super) fn is_valid(subject: &str) -> bool {
     })
 }
 
-/// Checks subjects of a permission; where `with_queue`, one may name a queue group after a blank.
+/// Validates a permission's subjects. If `with_queue`, each may be followed by a space and a queue group.
 pub(super) fn check(subjects: &[String], with_queue: bool) -> Result<(), String> {
     subjects
         .iter()

@@ -1,4 +1,4 @@
-//! `tls`: certificate, key, and who has to show a certificate.
+//! The `tls` block: certificate, key, and client certificate verification.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use nats_conf::{Node, Value};
 use super::files;
 use super::reading::{Read, Report, array_or, complaint, go_type, map, seconds};
 
-/// Cipher suites that nats-server knows and takes. The listener offers those of them that have forward secrecy and
-/// authenticated encryption, whatever the file says.
+/// Cipher suites that nats-server accepts. The listener always offers those with forward secrecy and authenticated encryption,
+/// regardless of the file.
 pub(super) const CIPHER_SUITES: [&str; 13] = [
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
@@ -28,7 +28,7 @@ pub(super) const CIPHER_SUITES: [&str; 13] = [
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
 ];
 
-/// Those that nats-server takes only with `allow_insecure_cipher_suites`. They are never offered here.
+/// Cipher suites that nats-server accepts only with `allow_insecure_cipher_suites`. They are never offered here.
 const INSECURE_CIPHER_SUITES: [&str; 12] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -46,25 +46,25 @@ const INSECURE_CIPHER_SUITES: [&str; 12] = [
 
 pub(super) const CURVES: [&str; 5] = ["X25519MLKEM768", "X25519", "CurveP256", "CurveP384", "CurveP521"];
 
-/// How long a handshake may take, when nobody says.
+/// Default TLS handshake timeout.
 pub(super) const DEFAULT_TIMEOUT_MS: u64 = 2_000;
 
-/// How long to wait for a ClientHello before INFO goes out in clear text, when the file says `auto`.
+/// With `handshake_first: auto`, how long to wait for a ClientHello before sending INFO in plaintext.
 const AUTO_FALLBACK_MS: u64 = 50;
 
 /// A `tls` block.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tls {
     pub config: TlsConfig,
-    /// How long a handshake may take; 0: the default.
+    /// Handshake timeout; 0: the default.
     pub timeout_seconds: f64,
-    /// Where the block stands.
+    /// The block's location in the file, for errors.
     pub place: String,
     insecure_suites: Vec<&'static str>,
     insecure_suites_allowed: bool,
 }
 
-/// Reads a block and checks that its files can be read. A listener needs a certificate, which flags may add: see
+/// Reads a block and checks its files. The certificate may be missing here, since flags can supply it: see
 /// [`Tls::for_listener`].
 pub(super) fn block(node: &Node, report: &mut Report) -> Read<Tls> {
     let mut tls = Tls {
@@ -85,7 +85,7 @@ pub(super) fn block(node: &Node, report: &mut Report) -> Read<Tls> {
     Ok(tls)
 }
 
-/// Loads certificate, key and authorities as a listener does, with complaints in the words of nats-server.
+/// Loads the certificate, key and CAs as a listener would. Errors use nats-server's wording.
 pub(super) fn check_files(config: &TlsConfig) -> Result<(), String> {
     let (cert, key) = (&config.cert_file, &config.key_file);
     let is_set = |path: &Path| !path.as_os_str().is_empty();
@@ -121,10 +121,10 @@ pub(super) fn check_files(config: &TlsConfig) -> Result<(), String> {
 }
 
 impl Tls {
-    /// The configuration of a listener, whole.
+    /// Returns the final configuration for a listener, with defaults applied.
     ///
     /// # Errors
-    /// There is no certificate: every handshake would fail.
+    /// There is no certificate, so every handshake would fail.
     pub fn for_listener(mut self) -> Result<TlsConfig, String> {
         if self.config.cert_file.as_os_str().is_empty() {
             return Err(format!(
@@ -199,7 +199,7 @@ impl Tls {
         Ok(())
     }
 
-    /// A list of pairs, of which one can be served.
+    /// Reads a list of certificate and key pairs. Only one pair is supported.
     fn certificates(&mut self, node: &Node) -> Read<()> {
         let pairs = array_or(node, "error parsing certificates config: unsupported type %T")?;
         for (index, node) in pairs.iter().enumerate() {
@@ -246,7 +246,7 @@ fn flag(key: &str, node: &Node) -> Read<bool> {
     }
 }
 
-/// The texts of an array that may not be empty.
+/// Reads a non-empty array of strings.
 fn names<'n>(node: &'n Node, key: &str) -> Read<impl Iterator<Item = Read<(&'n Node, &'n str)>>> {
     let nodes = array_or(
         node,

@@ -1,11 +1,12 @@
-//! Gateways, leaf nodes and MQTT: checked, then warned about. Nothing listens for them, so nothing is open.
+//! Type-checks unsupported features, and warns about them: gateways, leaf nodes and some MQTT keys. Ignoring them is safe,
+//! because they open no listener.
 
 use nats_conf::Node;
 
 use super::reading::{Read, Report, map_or};
 use super::schema::{self, Key, Kind};
 
-/// Go's words where nats-server has none of its own.
+/// Go's type assertion error, for blocks that have no message of their own in nats-server.
 const NO_MAP: &str = "interface conversion: interface {} is %T, not map[string]interface {}";
 
 const REMOTE_GATEWAY: &[Key] = &[
@@ -294,7 +295,7 @@ pub(super) fn leafnodes(node: &Node, report: &mut Report) -> Read<()> {
     Ok(())
 }
 
-/// Checks an `mqtt` block, of which some keys have no effect.
+/// Checks an `mqtt` block, and warns about its unsupported keys.
 pub(super) fn mqtt(node: &Node, report: &mut Report) -> Read<()> {
     const BUILT: [&str; 8] = [
         "listen",

@@ -10,7 +10,7 @@ use super::permissions::{permissions, shown};
 use super::reading::{Read, Report, complaint, empty_secret, secret, switch, text, texts};
 use crate::nkey;
 
-/// Kinds of connection that a user may be limited to.
+/// Connection types that a user can be restricted to.
 const CONNECTION_TYPES: [&str; 7] = [
     "STANDARD",
     "WEBSOCKET",
@@ -21,7 +21,7 @@ const CONNECTION_TYPES: [&str; 7] = [
     "IN_PROCESS",
 ];
 
-/// Reads an array of users; the first one that is no user ends the reading.
+/// Reads an array of users, stopping at the first with an invalid identity.
 pub(super) fn users(node: &Node, report: &mut Report) -> Read<Vec<UserConfig>> {
     let Value::Array(nodes) = &node.value else {
         let found = shown(&node.value);
@@ -46,7 +46,7 @@ pub(super) fn users(node: &Node, report: &mut Report) -> Read<Vec<UserConfig>> {
     Ok(users)
 }
 
-/// What a user's map says.
+/// The keys of one user entry.
 #[derive(Default)]
 struct Entry {
     nkey: String,
@@ -88,7 +88,8 @@ fn user(node: &Node, map: &Map, report: &mut Report) -> Read<UserConfig> {
     })
 }
 
-/// An empty one that is written out is taken: files for nats-server make guests so.
+/// Reads a password. A literal empty one is accepted with a warning, because nats-server configurations define guest users that
+/// way.
 fn password(node: &Node, report: &mut Report) -> Read<String> {
     match secret(node)? {
         "" if node.is_from_variable => Err(empty_secret("password", node)),
@@ -139,7 +140,7 @@ fn connection_types(node: &Node, report: &mut Report) -> Read<Vec<String>> {
     }
 }
 
-/// Gives the users without permissions of their own those of their block.
+/// Applies the block's default permissions to users that have none.
 pub(super) fn apply_default_permissions(users: &mut [UserConfig], default: Option<Permissions>) {
     let Some(default) = default.map(Arc::new) else {
         return;
@@ -149,7 +150,7 @@ pub(super) fn apply_default_permissions(users: &mut [UserConfig], default: Optio
     }
 }
 
-/// The first user whose name is taken, and what to say about it.
+/// Returns the error message for the first duplicate user, if any.
 pub(super) fn duplicate(known: &[UserConfig], new: &[UserConfig]) -> Option<String> {
     let mut names: HashSet<&str> = known.iter().map(|user| user.name.as_str()).collect();
     let again = new.iter().find(|user| !names.insert(&user.name))?;

@@ -1,4 +1,4 @@
-//! `websocket`: a listener for browsers.
+//! The `websocket` block: the listener for NATS over WebSocket.
 
 use mainstem_net::config::{ListenAddr, WebsocketConfig};
 use mainstem_text::duration::{self, SECOND};
@@ -11,7 +11,7 @@ use super::reading::{
 };
 use super::tls::{self, Tls};
 
-/// Headers that an answer to the upgrade sets itself.
+/// Reserved headers, which the upgrade response sets itself.
 const OWN_HEADERS: [&str; 5] = [
     "host",
     "content-length",
@@ -20,10 +20,10 @@ const OWN_HEADERS: [&str; 5] = [
     "nats-no-masking",
 ];
 
-/// How long the HTTP upgrade may take, when the file does not say.
+/// Default timeout of the HTTP upgrade.
 const DEFAULT_HANDSHAKE_TIMEOUT_MS: u64 = 2_000;
 
-/// A `websocket` block, before its defaults.
+/// A `websocket` block, before defaults are applied.
 #[derive(Debug, Default)]
 pub(super) struct Websocket {
     pub host: String,
@@ -87,7 +87,7 @@ impl Websocket {
         Ok(())
     }
 
-    /// Checks what the keys together must be; `has_users` is about the whole file.
+    /// Checks constraints between keys. `check_user` verifies that a user is defined somewhere in the file.
     pub fn check(&self, has_users: impl Fn(&str) -> Result<(), String>) -> Result<(), String> {
         if self.port == 0 {
             return Ok(());
@@ -108,7 +108,7 @@ impl Websocket {
         self.headers.iter().try_for_each(|header| check_header(header))
     }
 
-    /// The listener, if there is one.
+    /// Applies defaults. Returns `None` if no port is set.
     pub fn resolve(self) -> Result<Option<WebsocketConfig>, String> {
         if self.port == 0 {
             return Ok(None);
@@ -150,7 +150,7 @@ fn handshake_timeout(node: &Node) -> Read<i64> {
     }
 }
 
-/// Names of the headers; that they are sent is not built yet.
+/// Reads the custom headers' names, for validation. Sending the headers is not supported.
 fn headers(node: &Node, report: &mut Report) -> Read<Vec<String>> {
     let map: &Map = map_or(node, "error parsing headers: unsupported type %T")?;
     let mut names = Vec::new();

@@ -1,5 +1,5 @@
-//! The resolved options of one process: what every way of configuring it (YAML, flags, environment,
-//! nats-server's grammar) is turned into, and all that the start-up code reads.
+//! The resolved options of the process. Every configuration source (YAML, flags, environment, nats-server's format) is converted
+//! to them, and the startup code reads nothing else.
 
 mod tls;
 
@@ -19,10 +19,10 @@ use mainstem_net::config::TlsConfig;
 use mainstem_streams::ZONE_TAG;
 use mainstem_transport::Login;
 
-/// All that `start` needs to know.
+/// The complete input of `start`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
-    /// How the process presents itself: which log lines, which signals.
+    /// Selects the log messages and the signal handling.
     pub personality: Personality,
     pub nats: NatsConfig,
     pub mqtt: MqttConfig,
@@ -38,26 +38,26 @@ pub struct Options {
     pub admin: AdminConfig,
     pub limits: CoreLimits,
     pub log: LogOptions,
-    /// Folder of all that is kept on disk. Default `./mainstem-data`.
+    /// Directory of all persistent data. Default `./mainstem-data`.
     pub data_dir: PathBuf,
-    /// File that gets the process id, digits only.
+    /// File to write the process ID to, digits only.
     pub pid_file: Option<PathBuf>,
-    /// Folder that gets `nats-server_<pid>.ports` (JSON: nats, monitoring, cluster, websocket).
+    /// Directory for `nats-server_<pid>.ports` (JSON: nats, monitoring, cluster, websocket).
     pub ports_file_dir: Option<PathBuf>,
-    /// How long SIGTERM may take to drain connections. Default 6,000 ms: `docker stop` waits ten seconds for all of the stop.
+    /// Time limit for draining connections after SIGTERM. Default 6,000 ms, because `docker stop` allows ten seconds for the
+    /// entire shutdown.
     pub drain_timeout_ms: u64,
-    /// Time between two looks at what a reload would read; `None`: nobody looks. Default `None`.
+    /// Interval between checks of the configuration files for changes; `None` (the default): never.
     pub reload_interval_ms: Option<u64>,
     /// The file these options came from.
     pub config_file: Option<PathBuf>,
-    /// `sha256:...` of what that file says, as nats-server prints it when it starts. Default `None`.
+    /// The file's `sha256:...` digest, as nats-server prints it at startup. Default `None`.
     pub config_digest: Option<String>,
-    /// Arguments of a process started as `nats-server`, without its name: a reload puts them over the file again.
-    /// Default empty.
+    /// In nats-server mode, the arguments without the program name, which a reload reapplies over the file. Default empty.
     pub command_line: Vec<OsString>,
     pub streams: StreamsOptions,
     pub cluster: ClusterOptions,
-    /// Things to tell the operator at start (directives that were read and have no effect yet).
+    /// Warnings to log at startup, such as for unsupported directives.
     pub warnings: Vec<String>,
 }
 
@@ -67,86 +67,86 @@ pub struct FixturesOptions {
     pub user: Option<String>,
 }
 
-/// Whose manners the process has.
+/// Whether the process behaves as Mainstem or emulates nats-server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Personality {
     /// `mainstem serve`.
     Mainstem,
-    /// Started as `nats-server`: its log lines, and its signals (SIGTERM stops at once, SIGUSR2 drains).
+    /// Started as `nats-server`, with its log messages and signals (SIGTERM stops immediately, SIGUSR2 drains).
     NatsServer,
 }
 
-/// What is stored, and how much of it may be. All sizes in bytes.
+/// Stream storage settings and limits. All sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamsOptions {
-    /// Default true; started as `nats-server`: false unless asked for.
+    /// Default true; in nats-server mode, false unless JetStream is enabled.
     pub enabled: bool,
-    /// What the streams of all accounts may hold on disk; `None`: three quarters of what is free there at start.
+    /// Disk limit for the streams of all accounts; `None`: 75% of the free space at startup.
     pub max_store_bytes: Option<u64>,
-    /// What the memory streams of all accounts may hold; `None`: three quarters of the machine's memory.
+    /// Limit for the memory streams of all accounts; `None`: 75% of the system's memory.
     pub max_memory_bytes: Option<u64>,
     /// Domain of the API (`$JS.<domain>.API`). Default none.
     pub domain: Option<String>,
-    /// Requests with fields that are not known are refused. Default true.
+    /// Reject API requests with unknown fields. Default true.
     pub strict: bool,
-    /// What was appended last stays in memory: it is read without the disk. Default 64 MiB.
+    /// Size of the in-memory cache of recently appended log entries. Default 16 MiB.
     pub tail_bytes: usize,
-    /// Older parts of the log that were read stay in memory. Default 16 MiB.
+    /// Size of the read cache for older parts of the log. Default 16 MiB.
     pub log_cache_bytes: usize,
-    /// Blocks of the index stay in memory. Default 64 MiB.
+    /// Size of the index block cache. Default 64 MiB.
     pub index_cache_bytes: usize,
-    /// Below so much free space nothing is stored until there is more; `None`: as the size of the disk has it.
+    /// Nothing is stored while free disk space is below this; `None`: derived from the disk's size.
     pub min_free_bytes: Option<u64>,
-    /// Percent of a part of the log that may be deleted messages before it is copied without them. Default 50.
+    /// Percentage of deleted data above which a log segment is compacted. Default 50.
     pub max_garbage_percent: u32,
-    /// What single streams and consumers may ask for, whatever their accounts may have.
+    /// Limits on individual streams and consumers, in any account.
     pub limits: StreamLimits,
-    /// Accounts with a word of their own; all others do as `others_enabled` says.
+    /// Accounts with explicit settings. All others follow `others_enabled`.
     pub accounts: Vec<AccountStreams>,
-    /// Accounts that are not listed have streams, without limits. Default true.
+    /// Whether unlisted accounts have streams, without limits. Default true.
     pub others_enabled: bool,
 }
 
-/// The nodes that this one works with.
+/// Cluster membership and transport settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterOptions {
     /// Nodes of another cluster are refused. Default `mainstem`.
     pub name: String,
-    /// `host:port` that other nodes connect to; `None`: the node is alone.
+    /// `host:port` that other nodes connect to; `None`: the node is standalone.
     pub listen: Option<String>,
     /// `host:port` by which other nodes reach this one; `None`: the address bound.
     pub advertise: Option<String>,
-    /// `host:port` of nodes, this one's own may be among them.
+    /// `host:port` of the cluster's nodes, optionally including this one.
     pub peers: Vec<String>,
-    /// The one of `peers` without which no new cluster begins; `None`: any most of them begin one.
+    /// The peer that is required to bootstrap a new cluster; `None`: any majority of `peers` can.
     pub founder: Option<String>,
     pub tags: Vec<String>,
     pub zone: Option<String>,
-    /// Groups of replicas that each node leads. Default 0: one a core, 8 at most.
+    /// Number of Raft groups that each node leads. Default 0: one per core, at most 8.
     pub groups_per_node: usize,
-    /// Bytes a second of all snapshots that this node sends; 0: no bound. Default 64 MiB.
+    /// Rate limit for all snapshots that this node sends; 0: no limit. Default 64 MiB/s.
     pub snapshot_bytes_per_s: u64,
-    /// Bytes of the log that are kept for nothing but replicas that lag; 0: no bound. Default 8 GiB.
+    /// Limit on the log bytes retained only for lagging replicas; 0: no limit. Default 8 GiB.
     pub max_lag_bytes: u64,
-    /// TLS between nodes; `None`: who reaches the port may read and write everything.
+    /// TLS between nodes; `None`: anyone who can reach the port has full access.
     pub tls: Option<ClusterTls>,
-    /// What other nodes have to show; `None`: nothing.
+    /// Credentials that other nodes must present; `None`: none.
     pub login: Option<Login>,
-    /// What this one shows to them.
+    /// Credentials that this node presents to its peers.
     pub shown: Option<Login>,
 }
 
-/// Files that nodes prove themselves with, PEM.
+/// PEM files for mutual TLS between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterTls {
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
-    /// Who signed the certificates of all nodes.
+    /// The CA that signed the certificates of all nodes.
     pub ca_file: PathBuf,
 }
 
 impl ClusterTls {
-    /// What a listener has to have for them: nodes ask each other for certificates.
+    /// Returns the equivalent listener settings, which require a client certificate.
     pub fn settings(&self) -> TlsConfig {
         TlsConfig {
             cert_file: self.cert_file.clone(),
@@ -159,7 +159,7 @@ impl ClusterTls {
 }
 
 impl ClusterOptions {
-    /// The node's tags, led by that of its zone.
+    /// The node's tags, starting with its zone tag.
     pub fn all_tags(&self) -> impl Iterator<Item = String> {
         let zone = self.zone.iter().map(|zone| format!("{ZONE_TAG}{zone}"));
         zone.chain(self.tags.iter().cloned())
@@ -193,7 +193,7 @@ impl Default for ClusterOptions {
 }
 
 impl StreamsOptions {
-    /// The same, but for what a reload takes over while streams run.
+    /// Returns a copy in which the settings that a reload can change are taken from `other`.
     pub fn with_what_changes(&self, other: &Self) -> Self {
         Self {
             max_store_bytes: other.max_store_bytes,
@@ -205,12 +205,12 @@ impl StreamsOptions {
     }
 }
 
-/// What a stream or a consumer may ask for; `None`: no limit.
+/// Limits on the configuration of a stream or consumer; `None`: no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamLimits {
     /// Largest `max_ack_pending` of a consumer.
     pub max_ack_pending: Option<u32>,
-    /// Messages of one pull request.
+    /// Maximum batch size of a pull request.
     pub max_request_batch: Option<u32>,
     /// Longest `duplicate_window` of a stream.
     pub max_duplicate_window_ms: Option<u64>,
@@ -221,16 +221,16 @@ pub struct StreamLimits {
     pub max_batch_timeout_ms: Option<u64>,
 }
 
-/// What one account may store; `None`: no limit.
+/// An account's storage limits; `None`: no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountStreams {
     pub name: String,
-    /// The account has streams at all. Default true.
+    /// Whether the account can use streams. Default true.
     pub enabled: bool,
     pub max_memory_bytes: Option<u64>,
     pub max_store_bytes: Option<u64>,
     pub max_streams: Option<u32>,
-    /// Consumers of one stream.
+    /// Maximum number of consumers per stream.
     pub max_consumers: Option<u32>,
     /// Largest `max_ack_pending` of a consumer.
     pub max_ack_pending: Option<u32>,
@@ -238,7 +238,7 @@ pub struct AccountStreams {
     pub max_memory_stream_bytes: Option<u64>,
     /// Largest `max_bytes` of a stream on disk.
     pub max_store_stream_bytes: Option<u64>,
-    /// Every stream has to say its `max_bytes`. Default false.
+    /// Require every stream to set `max_bytes`. Default false.
     pub max_bytes_required: bool,
 }
 
@@ -279,27 +279,27 @@ impl Default for AccountStreams {
     }
 }
 
-/// Where the log goes and how much of it.
+/// Log destination, format and level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogOptions {
     pub format: LogFormat,
     /// File; `None`: standard error.
     pub file: Option<PathBuf>,
-    /// Least severe lines that are written beside those of `debug` and `trace`. Default info.
+    /// Minimum severity, apart from the lines enabled by `debug` and `trace`. Default info.
     pub level: LogLevel,
-    /// Debug lines.
+    /// Enables debug lines.
     pub debug: bool,
-    /// Every protocol line (implies nothing about `debug`).
+    /// Logs every protocol line. Does not imply `debug`.
     pub trace: bool,
     /// A tracing filter such as `info,front_nats=debug`; wins over `level`, `debug` and `trace`.
     pub filter: Option<String>,
-    /// Put a time stamp before each line. Default true.
+    /// Prefix each line with a timestamp. Default true.
     pub time: bool,
     /// Time stamps in UTC (nats-server's `logtime_utc`).
     pub utc: bool,
 }
 
-/// Severity from which on lines are written.
+/// Minimum severity of logged lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogLevel {
     Error,
@@ -323,7 +323,6 @@ impl Default for LogOptions {
     }
 }
 
-/// Shape of a log line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
     #[default]

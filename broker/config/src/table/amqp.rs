@@ -1,4 +1,4 @@
-//! Keys of the AMQP front.
+//! Keys of the AMQP frontend.
 
 use front_amqp::config::AmqpConfig;
 

@@ -154,7 +154,7 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
     ),
 ];
 
-/// A user while it is read: what it must have is known only at its end.
+/// A user's keys as read so far. Required keys and conflicts are checked once all are read.
 #[derive(Clone, Debug, Default)]
 pub struct Draft {
     name: Option<String>,

@@ -36,7 +36,7 @@ const PREFIX: Rule = Rule {
     accepts: |text| !text.is_empty() && !text.contains(['+', '#', '\0']),
 };
 
-/// Every bridge.
+/// Keys of each entry in `bridges`.
 pub static BRIDGE: &[Key<BridgeConfig>] = &[
     Key::value(
         "name",
@@ -349,7 +349,7 @@ fn push_topic(bridge: &mut BridgeConfig, topic: TopicConfig) -> Result<(), Wrong
     Ok(())
 }
 
-/// Takes a bridge that can work.
+/// Validates a bridge and appends it.
 pub fn push(bridges: &mut Vec<BridgeConfig>, bridge: BridgeConfig) -> Result<(), WrongKey> {
     if bridge.name.is_empty() {
         return Err(("name", "missing; every bridge needs a name".to_owned()));

@@ -1,4 +1,4 @@
-//! Keys of the cluster that a node is part of.
+//! Keys of the `cluster` section.
 
 use super::fields::{Slot, at};
 use super::rules::{ADDRESS, FILE, WORD};

@@ -1,11 +1,11 @@
-//! From a field of the options to a [`Value`] and back.
+//! Conversions between fields of the options and [`Value`]s.
 
 use std::path::PathBuf;
 
 use crate::kind::Value;
 
-/// A field type that keys may have. A value of another type than the field's leaves it as it is: the key's
-/// kind has already refused it.
+/// A field type that can back a key. Storing a value of another type is a no-op, since the key's
+/// [`Kind`](crate::config::kind::Kind) has already rejected it.
 pub trait Slot {
     fn load(&self) -> Value;
     fn store(&mut self, value: Value);
@@ -88,7 +88,7 @@ impl<S: Slot + Default> Slot for Option<S> {
 }
 
 impl Value {
-    /// The text, or nothing when it is another kind of value.
+    /// Returns the string, or `""` for any other kind of value.
     pub fn as_text(&self) -> &str {
         match self {
             Self::Text(text) => text,
@@ -97,7 +97,7 @@ impl Value {
     }
 }
 
-/// The [`Field`](crate::schema::Field) of a plain field: `at!(Options, nats.listen.port)`.
+/// Builds the [`Field`](crate::config::schema::Field) accessors for a field: `at!(Options, nats.listen.port)`.
 macro_rules! at {
     ($owner:ty, $($field:ident).+) => {
         $crate::schema::Field {
@@ -107,7 +107,7 @@ macro_rules! at {
     };
 }
 
-/// As `at!`, for a text that is not set when it is empty.
+/// Like `at!`, for a string field in which empty means unset.
 macro_rules! empty_is_unset {
     ($owner:ty, $($field:ident).+) => {
         $crate::schema::Field {

@@ -1,4 +1,4 @@
-//! The keys of fixtures.
+//! Keys of the `fixtures` section.
 
 use super::fields::{Slot, at};
 use super::rules::FOLDER;

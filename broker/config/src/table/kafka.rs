@@ -1,4 +1,4 @@
-//! Keys of the Kafka front.
+//! Keys of the Kafka frontend.
 
 use front_kafka::config::{ExternalConfig, KafkaConfig};
 

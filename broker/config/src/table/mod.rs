@@ -1,7 +1,7 @@
-//! The one table of all keys: name, type, bounds, meaning, and the field that holds the value.
+//! The table of all configuration keys: name, type, bounds, description, and the field that holds the value.
 //!
-//! Parsing, `--print-config`, the reference, flags and environment variables all derive from it. Defaults are
-//! not repeated here: they are those of the options themselves.
+//! Parsing, `--print-config`, the reference, flags and environment variables all derive from it. Defaults are not repeated here:
+//! they come from the options' `Default` implementations.
 
 mod amqp;
 mod auth;
@@ -30,7 +30,7 @@ use crate::options::{LogFormat, LogLevel, LogOptions, Options};
 
 const HOUR_MS: u64 = 3_600_000;
 const TIB: u64 = 1 << 40;
-/// Bytes that what is stored may be at most.
+/// Upper bound of storage size settings.
 const MAX_BYTES: u64 = 1024 * TIB;
 const GIB: u64 = 1 << 30;
 const MIB: u64 = 1 << 20;

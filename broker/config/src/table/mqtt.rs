@@ -1,4 +1,4 @@
-//! Keys of the MQTT front.
+//! Keys of the MQTT frontend.
 
 use front_mqtt::config::MqttConfig;
 use mainstem_net::config::WebsocketConfig;

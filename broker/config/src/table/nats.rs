@@ -1,4 +1,4 @@
-//! Keys of the NATS front, its TLS and its WebSocket listener.
+//! Keys of the NATS frontend, including its TLS and WebSocket sections.
 
 use front_nats::config::NatsConfig;
 use mainstem_net::config::{HandshakeFirst, TlsConfig, WebsocketConfig};

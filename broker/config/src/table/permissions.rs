@@ -1,4 +1,4 @@
-//! Keys of what users may publish and subscribe to.
+//! Keys of a user's or role's permissions.
 
 use mainstem_core::config::{Permissions, ResponsePermission, SubjectPermission};
 

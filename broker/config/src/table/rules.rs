@@ -1,4 +1,4 @@
-//! What texts of the table must look like.
+//! Validation rules for string values.
 
 use crate::kind::Rule;
 use crate::nkey::{self, Role};
@@ -128,7 +128,7 @@ fn is_word(text: &str) -> bool {
     !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
-/// Tokens between dots; `>` stands last, wildcards stand alone in their token.
+/// Whether `text` consists of dot-separated tokens without whitespace, with `>` only as the last token.
 fn is_subject(text: &str) -> bool {
     let mut tokens = text.split('.').peekable();
     while let Some(token) = tokens.next() {

@@ -1,4 +1,4 @@
-//! Keys of the STOMP front.
+//! Keys of the STOMP frontend.
 
 use front_stomp::config::StompConfig;
 use mainstem_net::config::WebsocketConfig;

@@ -1,4 +1,4 @@
-//! Keys of what is stored, and of what each account may store.
+//! Keys of stream storage, and of per-account storage limits.
 
 use super::fields::{Slot, at};
 use super::rules::{DOMAIN, WORD};

@@ -1,10 +1,10 @@
-//! Files that must be refused, each with the exact lines that say why.
+//! Invalid configuration files, each with its exact error lines.
 
 use super::load;
 
 const USER_NKEY: &str = "UAFHG6FUD2UU4SDFVAFUL5LDFO2XM4WYM76UNXTPJYJK7EEMYRBHT2VE";
 
-/// Asserts that the file is refused with these lines, each after `m.yaml:`.
+/// Asserts that each file is rejected with the given lines, each prefixed with `m.yaml:`.
 fn refused(cases: &[(&str, &[&str])]) {
     let mut wrong = String::new();
     for (yaml, expected) in cases {
@@ -50,7 +50,7 @@ fn characters_that_can_not_be_seen_are_named() {
             ],
         ),
     ]);
-    // In quotes they are meant.
+    // Inside YAML quotes, these characters are taken as intended.
     assert_eq!(
         load("auth: {token: \"\u{201c}s3cret\u{201d}\"}\n")
             .unwrap()

@@ -1,4 +1,4 @@
-//! The Helm chart takes the keys of the table as values, and refuses what is none of them: by a JSON Schema made from it.
+//! Checks the JSON Schema that validates the Helm chart's values against the key table, from which it is generated.
 
 use std::path::Path;
 
@@ -41,7 +41,7 @@ fn section(entries: &[Entry]) -> Value {
     json!({"type": "object", "additionalProperties": false, "properties": properties})
 }
 
-/// What is allowed for a key. The broker itself says what is wrong with texts.
+/// Returns the schema of a leaf key. Validation of string contents is left to the broker.
 fn leaf(kind: &Kind, is_optional: bool) -> Value {
     let number = |min: u64, max: u64| json!({"type": "integer", "minimum": min, "maximum": max});
     // Without quotes, Helm reads `0`, `1001` and `1.3` as numbers, and `off` as false. Secrets need quotes: `007` would become 7.
@@ -52,7 +52,7 @@ fn leaf(kind: &Kind, is_optional: bool) -> Value {
         if numbers.is_empty() {
             json!({"enum": words})
         } else {
-            // Helm 4 takes "1.3" and 1.3 in one enum for duplicates.
+            // Helm 4 treats "1.3" and 1.3 in one enum as duplicates.
             json!({"anyOf": [{"enum": words}, {"enum": numbers}]})
         }
     };

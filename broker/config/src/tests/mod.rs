@@ -1,4 +1,4 @@
-//! The configuration as an operator meets it: files, variables and flags in, options or lines out.
+//! End-to-end tests of configuration loading: from files, variables and flags to options or error lines.
 
 #![allow(clippy::unwrap_used)]
 
@@ -28,7 +28,8 @@ proptest! {
     }
 }
 
-/// Loads a file with this text; its folder is the `$DIR` of the text and of the lines that come back.
+/// Loads `yaml` from a temporary file. `$DIR` in it expands to the file's directory, which is stripped from the returned error
+/// lines.
 fn load(yaml: &str) -> Result<Options, Vec<String>> {
     load_with(yaml, Sources::default()).map_err(|failure| failure.lines)
 }

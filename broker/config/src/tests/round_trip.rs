@@ -1,4 +1,4 @@
-//! What `--print-config` prints loads to the same options, whatever they are.
+//! Property test: the output of `--print-config` loads back to the same options.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::secret;
 use crate::yaml::{self, Body, Name, Node};
 use crate::{default_entries, effective_yaml, schema, table, units};
 
-/// Texts that trip YAML writers, and at least one that each rule of the table accepts.
+/// Strings that are hard to quote in YAML, and at least one that each validation rule accepts.
 const TEXTS: &[&str] = &[
     "a",
     "/x/y",
@@ -56,7 +56,7 @@ const TEXTS: &[&str] = &[
     "$2a$11$abc",
 ];
 
-/// Picks a value of this kind: the choice is any number, the result is a node as a file would hold it.
+/// Derives a valid value of `kind` from the arbitrary number `choice`, as a YAML node.
 fn value(kind: &Kind, unset: bool, choice: u64) -> Node {
     let scalar = |text: String, plain| Node {
         origin: Origin::Default,
@@ -78,7 +78,7 @@ fn value(kind: &Kind, unset: bool, choice: u64) -> Node {
             let items = (0..choice % 3)
                 .map(|_| scalar(accepted(rule.accepts), false))
                 .collect();
-            // Lists come from files only.
+            // List syntax is only accepted from files.
             let origin = Origin::File {
                 path: "t".into(),
                 line: 1,
@@ -102,12 +102,12 @@ fn value(kind: &Kind, unset: bool, choice: u64) -> Node {
     }
 }
 
-/// Options with some keys set to anything that is allowed.
+/// Returns options with a pseudo-random subset of keys set to valid values.
 fn options_with(mut seed: u64) -> Options {
     let mut options = Options::default();
     let mut report = Report::default();
     for leaf in leaves(&default_entries()) {
-        // One step of a linear congruential generator (Knuth's MMIX); its high bits are the good ones.
+        // One step of a linear congruential generator (Knuth's MMIX). Only its high bits are random enough to use.
         seed = seed
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
@@ -129,7 +129,7 @@ fn options_with(mut seed: u64) -> Options {
         schema::read_section(table::ROOT, &node, "", &mut options, &mut report);
     }
     assert!(report.is_clean(), "{:?}", report.lines());
-    // The files that TLS cannot do without.
+    // Fill in the files that TLS requires.
     for tls in options.client_tls_mut().into_iter().flat_map(|(_, tls)| tls) {
         (tls.cert_file, tls.key_file) = ("c.pem".into(), "k.pem".into());
     }

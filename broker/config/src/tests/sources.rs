@@ -1,4 +1,4 @@
-//! File, environment and flags together.
+//! Tests of how the file, environment variables and flags combine.
 
 use std::path::PathBuf;
 
@@ -205,7 +205,7 @@ fn an_empty_variable_takes_no_token_away() {
             "{failure}"
         );
     }
-    // Who wants that says so, and is told.
+    // Unsetting the token requires an explicit `null`, and produces a warning.
     let options = load_with(
         "auth: {token: s3cret}\n",
         environment(&[("MAINSTEM_AUTH_TOKEN", "null")]),
@@ -248,7 +248,7 @@ fn what_is_empty_opens_no_door() {
         let lines = load(&text).unwrap_err();
         assert!(lines[0].contains(": the value is empty; "), "{lines:?}");
     }
-    // As a template writes a list without users.
+    // A template renders an empty list of users in these forms.
     for text in ["auth:\n  users:\n", "auth: {users: []}\n"] {
         let warnings = load(text).unwrap().warnings;
         assert!(
@@ -278,7 +278,7 @@ fn a_file_may_be_utf_16() {
 
 #[test]
 fn a_stop_fits_into_what_docker_waits() {
-    // Ten seconds, with some for those who wait for messages and for closing the store.
+    // Docker waits 10 s, which must also cover ending waiting consumers and closing the store.
     assert!(Options::default().drain_timeout_ms <= 7_000);
 }
 

@@ -1,4 +1,4 @@
-//! The table itself: complete, consistent, and equal to the reference in the manual.
+//! Checks that the key table is documented, consistent, and matches `docs/configuration.md`.
 
 use std::collections::HashSet;
 

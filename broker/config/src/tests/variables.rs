@@ -1,4 +1,4 @@
-//! Values of the form `${NAME}`.
+//! Tests of `${NAME}` references to environment variables.
 
 use super::{Sources, load, load_with};
 use crate::{Setting, effective_yaml};

@@ -1,4 +1,4 @@
-//! Reading the file of `auth.users_file`.
+//! Loads the file named by `auth.users_file`.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -13,11 +13,11 @@ use super::line::{Line, Wrong};
 use crate::report::{Origin, Report};
 use crate::variables::Variables;
 
-/// Some 350,000 users.
+/// Enough for about 350,000 users.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 const KEY: &str = "auth.users_file";
 
-/// Reads the users of the file, and notes what is wrong with it.
+/// Loads the file's users into `auth`, and records any problems in `report`.
 pub(crate) fn load(auth: &mut AuthConfig, variables: &mut Variables<'_>, report: &mut Report) {
     let Some(path) = auth.users_file.clone() else {
         return;
@@ -108,7 +108,7 @@ fn users(
     users
 }
 
-/// A line's secret, or that of the variable it refers to.
+/// Returns a line's secret, resolving it if it is a `${NAME}` reference.
 fn password(secret: &str, variables: &mut Variables<'_>) -> Result<String, String> {
     let Some((name, value)) = variables.resolve(secret)? else {
         return Ok(secret.to_owned());

@@ -6,7 +6,7 @@ use mainstem_core::auth::check_stored;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
-/// What a line says of its user.
+/// The fields of a user's line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     pub name: &'a str,
@@ -16,29 +16,29 @@ pub struct Line<'a> {
     pub role: Option<&'a str>,
 }
 
-/// What is wrong with a line, and at which of its columns.
+/// A syntax error in a line, with its column.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Wrong {
     pub column: usize,
     pub text: String,
 }
 
-/// The name of the user that a line is about; `None`: it is empty, or a comment.
+/// Returns the line's user name; `None` for a blank line or a comment.
 pub fn name_of(text: &str) -> Option<&str> {
     let name = text.split(BLANKS).find(|field| !field.is_empty())?;
     (!name.starts_with('#')).then_some(name)
 }
 
-/// What may stand as a field.
+/// Whether `text` is valid as a field: non-empty, without whitespace or control characters.
 pub fn is_field(text: &str) -> bool {
     !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
 impl<'a> Line<'a> {
-    /// Reads a line without its end; `None`: it is about no user.
+    /// Parses a line without its terminator; `None` for a blank line or a comment.
     ///
     /// # Errors
-    /// It is wrong. No secret is repeated.
+    /// The line is malformed. The message never includes the secret.
     pub fn read(text: &'a str) -> Result<Option<Self>, Wrong> {
         let Some(name) = name_of(text) else {
             return Ok(None);
@@ -75,7 +75,7 @@ impl<'a> Line<'a> {
                 Some(("account", value)) => (&mut line.account, value),
                 Some(("role", value)) => (&mut line.role, value),
                 _ => {
-                    // It may be a part of the password.
+                    // Do not echo the field, which may be part of the password.
                     let why = "unexpected field after the password (which cannot contain spaces); allowed: account=NAME, role=NAME";
                     return Err(wrong(field, why.into()));
                 }

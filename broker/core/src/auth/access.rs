@@ -13,10 +13,10 @@ use super::{Audit, Authenticator, Connected, Credentials, HashPool, Principal, S
 use crate::account::{Account, Accounts};
 use crate::config::AuthConfig;
 
-/// Characters of an unauthenticated user name that the log shows.
+/// Maximum characters of an unauthenticated user name in the log.
 const LOGGED_NAME_CHARS: usize = 256;
 
-/// The node's users. All frontends share one.
+/// The node's authentication service, shared by all frontends.
 pub struct Access {
     pub audit: Audit,
     users: ArcSwap<Authenticator>,
@@ -25,7 +25,7 @@ pub struct Access {
     generation: AtomicU64,
 }
 
-/// Why a client is not admitted, or no longer is.
+/// The reason why a client is refused at login or after a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     #[error("invalid credentials")]
@@ -44,7 +44,7 @@ pub enum AuthError {
 /// A login that waits for a password hash.
 pub type Pending<T = Principal> = Pin<Box<dyn Future<Output = Result<T, AuthError>> + Send>>;
 
-/// The outcome of a login. A failure has been logged.
+/// The outcome of a login. Any failure has already been logged.
 pub enum Login<T = Principal> {
     Done(Result<T, AuthError>),
     Pending(Pending<T>),
@@ -85,7 +85,7 @@ impl Access {
         self.reloads.send_replace(());
     }
 
-    /// Counts reloads. A decision holds for as long as this is unchanged.
+    /// Returns the number of reloads. A cached decision is valid while this is unchanged.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
@@ -95,7 +95,7 @@ impl Access {
         self.reloads.subscribe()
     }
 
-    /// The current users, for questions such as which mechanisms to offer.
+    /// Returns the current authenticator, for example to see which mechanisms to offer.
     pub fn users(&self) -> Arc<Authenticator> {
         self.users.load_full()
     }
@@ -121,7 +121,7 @@ impl Access {
         }
     }
 
-    /// The principal of a connection that has not sent credentials yet, if it needs none. Logs nothing.
+    /// Returns the principal of a connection that has not sent credentials yet, if it needs none. Logs nothing.
     pub fn implicit(&self, shown: &Credentials<'_>) -> Option<Principal> {
         let users = self.users();
         match users.check(shown) {
@@ -145,7 +145,7 @@ impl Access {
         begun.map_err(|error| failed(label, "", AuthError::Scram(error)))
     }
 
-    /// Verifies a client's SCRAM proof. The text is the server's final message.
+    /// Verifies a client's SCRAM proof. Yields the principal and the server's final message.
     pub fn finish_scram(
         self: &Arc<Self>,
         label: &str,
@@ -172,7 +172,7 @@ impl Access {
         Login::Pending(Box::pin(async move { conclude(proved.await.ok()) }))
     }
 
-    /// The principal under the current configuration.
+    /// Re-evaluates a principal under the current configuration.
     ///
     /// # Errors
     /// Its credentials have changed, or it has lost access to the account.
@@ -236,8 +236,8 @@ impl Access {
         outcome
     }
 
-    /// The current principal of the user who set up a binding, a will or the like; `None` if the user no longer has access
-    /// to the account. A changed password does not matter. Where there are no users, everything is allowed.
+    /// Returns the current principal of the user who set up a binding, a will or the like, or `None` if that user has lost
+    /// access to the account. A changed password does not matter. If no users are configured, everything is allowed.
     pub fn owner(&self, user: &str, account: &Arc<Account>, client_id: Option<&str>) -> Option<Principal> {
         let users = self.users.load();
         match users.has_users() {

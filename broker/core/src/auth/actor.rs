@@ -1,4 +1,4 @@
-//! Administration roles, and who acts under them.
+//! Administration roles, and the actors that hold them.
 
 use std::fmt::{self, Display};
 use std::net::IpAddr;
@@ -56,7 +56,7 @@ pub struct Actor {
 
 struct Request {
     access: Arc<Access>,
-    /// In the account that it logged in to.
+    /// The principal in the account that the user logged in to.
     login: Principal,
     name: String,
     role: Role,
@@ -69,7 +69,7 @@ struct Request {
 }
 
 impl Actor {
-    /// A client of the administration API `via`.
+    /// Creates the actor for a client of the administration API named by `via`.
     ///
     /// # Errors
     /// The user has no role.
@@ -102,7 +102,7 @@ impl Actor {
         })
     }
 
-    /// A client of the operator subjects, which only its permissions restrict.
+    /// Creates the actor for a client of the operator subjects, which is restricted only by its subject permissions.
     pub fn of_client(access: &Arc<Access>, principal: Principal, user: Option<&str>) -> Self {
         let users = access.users();
         let role = user.and_then(|name| users.role_of(&users.users.get(name)?.config));
@@ -123,7 +123,7 @@ impl Actor {
         }
     }
 
-    /// Its permissions in [`account`](Self::account).
+    /// Returns the principal in the current [`account`](Self::account).
     pub fn principal(&self) -> &Principal {
         &self.principal
     }
@@ -140,12 +140,12 @@ impl Actor {
         self.request.role
     }
 
-    /// Whether it may see every account, and data that spans accounts.
+    /// Whether the actor may see every account, and data that spans accounts.
     pub fn sees_all(&self) -> bool {
         self.request.sees_all
     }
 
-    /// The accounts that it can act in.
+    /// Returns the accounts that the actor can act in.
     pub fn accounts(&self, accounts: &Accounts) -> Vec<Arc<Account>> {
         accounts
             .all()
@@ -155,8 +155,10 @@ impl Actor {
             .collect()
     }
 
+    /// Switches to another account.
+    ///
     /// # Errors
-    /// The account is not one of its own, or does not exist. The error does not reveal which.
+    /// The actor has no access to the account, or it does not exist. The error does not reveal which.
     pub fn in_account(&self, accounts: &Accounts, name: &str) -> Result<Self, Denied> {
         let all = accounts.all();
         let account = all.iter().find(|account| account.name == name);
@@ -191,7 +193,7 @@ impl Actor {
         })
     }
 
-    /// The actor under the current configuration.
+    /// Re-evaluates the actor under the current configuration.
     ///
     /// # Errors
     /// It has lost its credentials, its role or the account.
@@ -210,7 +212,7 @@ impl Actor {
     }
 
     /// # Errors
-    /// Its role is a lower one.
+    /// The actor has a lower role.
     pub fn require(&self, role: Role) -> Result<(), Denied> {
         match self.role() {
             own if own >= role => Ok(()),

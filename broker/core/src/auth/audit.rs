@@ -1,4 +1,4 @@
-//! The record of administrative changes. Each entry goes to the node's log, and to whoever stores entries.
+//! The audit log of administrative changes. Each entry goes to the node's log, and to the subscriber that stores entries.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use arc_swap::ArcSwapOption;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
-/// Entries that can wait to be stored.
+/// Maximum entries waiting to be stored.
 const BACKLOG: usize = 4096;
 /// The part of the backlog that only users with a role can fill.
 const RESERVED: usize = BACKLOG / 2;
@@ -17,7 +17,7 @@ const MAX_FIELD_CHARS: usize = 512;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Outcome {
     Ok,
-    /// For lack of credentials, a role or a permission.
+    /// Refused for lack of credentials, a role or a permission.
     Refused,
     Failed,
     /// The change may have taken effect.
@@ -36,7 +36,7 @@ impl Outcome {
     }
 }
 
-/// Never contains credentials or payloads.
+/// One administrative action. It never contains credentials or payloads.
 #[derive(Clone, Debug, Default)]
 pub struct AuditEntry {
     pub user: String,

@@ -10,24 +10,25 @@ use tokio::sync::oneshot;
 
 use super::HashCheck;
 
-/// Checks that may wait: all devices of a site, when they come back at once.
+/// Maximum queued checks: enough for all devices of a site to reconnect at once.
 const MAX_WAITING: usize = 16_384;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Threads that work out hashes, the newest first: where many wait, the client that came last is the most likely to be still there.
+/// Threads that compute password hashes. Jobs run newest first: under a backlog, the latest client is the most likely to be
+/// still connected.
 #[derive(Clone)]
 pub struct HashPool {
     waiting: Arc<Mutex<VecDeque<Job>>>,
-    /// One for each job that waits.
+    /// Carries one wake-up per queued job.
     calls: Sender<()>,
 }
 
 impl HashPool {
-    /// Starts `threads` threads, which end with the last handle to the pool.
+    /// Starts `threads` threads, which exit when the last handle to the pool is dropped.
     ///
     /// # Errors
-    /// The system has no thread left.
+    /// A thread cannot be spawned.
     pub fn start(threads: usize) -> std::io::Result<Self> {
         let (calls, called) = bounded(MAX_WAITING);
         let waiting = Arc::new(Mutex::new(VecDeque::<Job>::new()));
@@ -41,23 +42,23 @@ impl HashPool {
         Ok(Self { waiting, calls })
     }
 
-    /// Asks whether a password is right. The answer comes later, or an error: more wait than may, and this one has waited longest.
+    /// Queues a password check. The receiver fails if the check is evicted as the oldest in a full queue.
     pub fn verify(&self, check: HashCheck) -> oneshot::Receiver<bool> {
         self.run(move || check.is_right())
     }
 
-    /// Has something else worked out that is as slow.
+    /// Queues any similarly slow work.
     pub fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
         let (answer, receiver) = oneshot::channel();
         let job = Box::new(move || {
-            // A client that went away needs no answer, and its hash no time.
+            // Skip the hash if the client has disconnected.
             if !answer.is_closed() {
                 let _ = answer.send(work());
             }
         });
         let mut waiting = self.waiting.lock();
         waiting.push_back(job);
-        // No place for another call: the new job takes over that of the oldest.
+        // If the queue is full, evict the oldest job; the new one reuses its wake-up.
         let given_up = self.calls.try_send(()).is_err().then(|| waiting.pop_front());
         drop(waiting);
         drop(given_up);

@@ -1,4 +1,4 @@
-//! Who a connection is: users, tokens, keys and certificates, and the account each belongs to.
+//! Authentication: maps passwords, tokens, nkeys and certificates to a user and its account.
 
 mod access;
 mod actor;
@@ -35,7 +35,7 @@ pub use principal::{Connected, Principal, TooLarge};
 pub use reader::Reader;
 pub use scram_login::ScramLogin;
 
-/// What a connection shows. Absent fields are empty.
+/// The credentials that a connection presents. Absent fields are empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Credentials<'a> {
     pub user: &'a str,
@@ -43,13 +43,13 @@ pub struct Credentials<'a> {
     pub token: &'a str,
     /// Public key of an nkey user.
     pub nkey: &'a str,
-    /// Signature of `nonce` by that key, raw.
+    /// The raw signature of `nonce` by that key.
     pub signature: &'a [u8],
     pub nonce: &'a [u8],
     pub certificate: Certificate<'a>,
-    /// Kind of connection, as `allowed_connection_types` names it.
+    /// The connection type, as named in `allowed_connection_types`.
     pub connection_type: &'a str,
-    /// Wins over the configured `no_auth_user` (a WebSocket listener has its own).
+    /// Overrides the configured `no_auth_user`, for a WebSocket listener with its own.
     pub no_auth_user: Option<&'a str>,
     /// The protocol has no field for a token, so the password may be one.
     pub password_may_be_token: bool,
@@ -58,7 +58,7 @@ pub struct Credentials<'a> {
 }
 
 impl<'a> Credentials<'a> {
-    /// A user name and a password, or any name and the shared token.
+    /// Credentials of a user name and password, or of any name and the shared token.
     pub fn password(user: &'a str, password: &'a str) -> Self {
         Self {
             user,
@@ -77,35 +77,35 @@ impl<'a> Credentials<'a> {
     }
 }
 
-/// What a client's verified certificate says about the user.
+/// The user that a client's verified certificate maps to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Certificate<'a> {
-    /// Nothing: certificates do not name users on this listener.
+    /// This listener does not map certificates to users.
     #[default]
     Irrelevant,
-    /// It names none that is known.
+    /// The certificate matches no known user.
     Nobody,
     User(&'a str),
 }
 
-/// The answer to credentials.
+/// The result of checking credentials.
 enum Verdict {
     Accepted(Principal),
     Refused,
-    /// Accepted if the check says so, which is slow: for the [`HashPool`], never for a worker.
+    /// Accepted if `check` succeeds. It is slow, so run it on the [`HashPool`], never on a worker.
     NeedsHash {
         check: HashCheck,
         identity: Principal,
     },
 }
 
-/// Checks credentials against one configuration. Immutable; a reload makes a new one.
+/// Checks credentials against one configuration. Immutable; a reload creates a new one.
 pub struct Authenticator {
     users: HashMap<Arc<str>, User>,
-    /// Names that may be distinguished names of certificates.
+    /// User names that may be certificate distinguished names.
     distinguished: Vec<Arc<str>>,
     scram: ScramUsers,
-    /// Also where there is no user yet.
+    /// Also true if a users file is configured but still empty.
     has_users: bool,
     token: Option<(String, Option<Known>)>,
     no_auth_user: Option<String>,
@@ -117,15 +117,15 @@ pub struct Authenticator {
 
 struct User {
     config: Arc<UserConfig>,
-    /// In its default account, and in its virtual hosts. Placeholders are not expanded yet.
+    /// The principal in the user's default account; `virtual_hosts` has those for the others. Placeholders are not expanded yet.
     identity: Principal,
     virtual_hosts: Vec<Principal>,
-    /// Where the password is stored as a hash.
+    /// Caches the verified password, if the stored one is a hash.
     known: Option<Known>,
 }
 
 impl User {
-    /// Every kind of connection that could be this user before still may.
+    /// Whether the user still allows every connection type that `before` did.
     fn takes_all_of(&self, before: &UserConfig) -> bool {
         self.config.allowed_connection_types.as_ref().is_none_or(|now| {
             let before = before.allowed_connection_types.as_ref();
@@ -135,12 +135,12 @@ impl User {
 }
 
 impl Authenticator {
-    /// Accounts that are named and missing are created.
+    /// Creates any accounts that the configuration names and that do not exist yet.
     fn new(config: &AuthConfig, accounts: &Accounts) -> Self {
         accounts.configure(&config.accounts);
         let own = config.users.iter().cloned().map(Arc::new);
         let all: Vec<Arc<UserConfig>> = own.chain(config.listed.iter().cloned()).collect();
-        // Users of one role share its permissions.
+        // Users of one role share its compiled permissions.
         let mut compiled = HashMap::new();
         let user = |config: &Arc<UserConfig>| {
             let name: Arc<str> = Arc::from(config.name.as_str());
@@ -196,7 +196,7 @@ impl Authenticator {
         }
     }
 
-    /// The same, with the passwords that `old` has found right, of all whose stored hash is still the same.
+    /// Carries over `old`'s cache of verified passwords, for users whose stored hash is unchanged.
     #[must_use]
     fn after(mut self, old: &Self) -> Self {
         for (name, user) in self.users.iter_mut().filter(|(_, user)| user.known.is_some()) {
@@ -209,17 +209,17 @@ impl Authenticator {
         self
     }
 
-    /// Connections have to show something.
+    /// Whether connections must authenticate.
     pub fn is_required(&self) -> bool {
         self.token.is_some() || self.has_users
     }
 
-    /// There are users, or could be.
+    /// Whether users or a users file are configured.
     pub fn has_users(&self) -> bool {
         self.has_users
     }
 
-    /// All users, in no particular order.
+    /// Iterates over all users, in no particular order.
     pub fn all(&self) -> impl Iterator<Item = &UserConfig> {
         self.users.values().map(|user| &*user.config)
     }
@@ -234,8 +234,8 @@ impl Authenticator {
         &self.system_account
     }
 
-    /// The principal of a login session, if the credentials still have the [fingerprint](Principal::fingerprint) that they had
-    /// at login. Without a user, it is the token's.
+    /// Restores the principal of a login session, if the credentials still have the [fingerprint](Principal::fingerprint) that
+    /// they had at login. Without a user, the session belongs to the shared token.
     pub fn resume(
         &self,
         user: Option<&str>,
@@ -264,27 +264,27 @@ impl Authenticator {
         self.renew(&principal).ok().filter(|_| is_same)
     }
 
-    /// Clients need a nonce to sign.
+    /// Whether clients need a nonce to sign, because some user has an nkey.
     pub fn needs_nonce(&self) -> bool {
         self.has_nkeys
     }
 
-    /// Which user a certificate stands for, by the names that `find` of it tries.
+    /// Returns the configured user name that equals `name`, for mapping a certificate to a user.
     pub fn find<'a>(&'a self, name: &str) -> Option<&'a str> {
         self.users.get_key_value(name).map(|(name, _)| &**name)
     }
 
-    /// Names that may be distinguished names of certificates.
+    /// Iterates over the user names that may be certificate distinguished names.
     pub fn distinguished_names(&self) -> impl Iterator<Item = &str> + Clone {
         self.distinguished.iter().map(|name| &**name)
     }
 
-    /// A connection is told that it may do without credentials (it becomes the `no_auth_user`).
+    /// Whether to advertise that credentials are optional. A client without any becomes the `no_auth_user`.
     pub fn invites_guests(&self) -> bool {
         self.no_auth_user.is_some() && !self.asks_everyone
     }
 
-    /// Clients can connect without credentials.
+    /// Whether clients can connect without credentials.
     pub fn admits_anonymous(&self) -> bool {
         !self.is_required() || self.no_auth_user.is_some()
     }
@@ -310,7 +310,7 @@ impl Authenticator {
         is_valid.then_some(renewed).ok_or(AuthError::Credentials)
     }
 
-    /// A user in one of its accounts, with placeholders expanded.
+    /// Returns a user's principal in one of its accounts, with placeholders expanded.
     fn principal(&self, name: &str, account: &str, client_id: Option<Arc<str>>) -> Option<Principal> {
         let user = self.users.get(name)?;
         let rules = user.config.virtual_hosts.iter().map(|host| &host.permissions);
@@ -328,7 +328,6 @@ impl Authenticator {
         })
     }
 
-    /// Checks credentials.
     fn check(&self, shown: &Credentials<'_>) -> Verdict {
         let global = |proof| Principal::new(proof, Arc::clone(&self.global), None);
         if !self.is_required() {

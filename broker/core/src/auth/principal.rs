@@ -22,7 +22,7 @@ pub struct Principal {
     pub(super) client_id: Option<Arc<str>>,
 }
 
-/// What a principal was authenticated against.
+/// The identity that a principal was authenticated as.
 #[derive(Clone)]
 pub(super) enum Proof {
     /// Authentication is off.
@@ -57,7 +57,7 @@ impl Principal {
         Self::new(Proof::Service(name.into()), account, permissions)
     }
 
-    /// A connection before authentication: it may do nothing.
+    /// Returns the principal of a connection before authentication, which may do nothing.
     pub fn unauthenticated(account: Arc<Account>) -> Self {
         static NONE: LazyLock<Arc<Permissions>> = LazyLock::new(|| {
             let mut none = config::Permissions::default();
@@ -73,7 +73,7 @@ impl Principal {
         self.user_config().map(|user| &*user.name)
     }
 
-    /// What logs call it.
+    /// Returns the name to use in logs.
     pub fn name(&self) -> &str {
         match &self.proof {
             Proof::Anonymous => "(anonymous)",
@@ -162,34 +162,34 @@ impl Principal {
         self.permissions.as_deref().is_none_or(check)
     }
 
-    /// Whether it may publish to `subject`. [`Conn::may_publish`](crate::Conn::may_publish) adds `allow_responses`.
+    /// Whether the principal may publish to `subject`. [`Conn::may_publish`](crate::Conn::may_publish) adds `allow_responses`.
     pub fn may_publish(&self, subject: &[u8]) -> bool {
         !subject::is_reserved(subject) && self.permits(|rules| rules.may_publish(subject))
     }
 
-    /// Whether it may publish to every subject of `filter`, as when it sets up forwarding.
+    /// Whether the principal may publish to every subject of `filter`, as when it sets up forwarding.
     pub fn may_publish_all(&self, filter: &[u8], reach: Reach) -> bool {
         !subject::is_reserved(filter) && self.permits(|rules| rules.may_publish_all(filter, reach))
     }
 
-    /// Whether it may have the broker send responses or deliveries to `subject`. Allow lists rarely include the user's own
-    /// inboxes, so only deny rules apply.
+    /// Whether the principal may have the broker send responses or deliveries to `subject`. Allow lists rarely include the
+    /// user's own inboxes, so only deny rules apply.
     pub fn may_reply_to(&self, subject: &[u8]) -> bool {
         !subject::is_reserved(subject)
             && (subject::is_inbox(subject) || self.permits(|rules| !rules.denies_publish(subject)))
     }
 
-    /// Whether it may subscribe to `filter`. Each delivery must still pass [`may_receive`](Self::may_receive).
+    /// Whether the principal may subscribe to `filter`. Each delivery must still pass [`may_receive`](Self::may_receive).
     pub fn may_subscribe(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
         !subject::is_internal(filter) && self.permits(|rules| rules.may_subscribe(filter, queue))
     }
 
-    /// Whether a message on `subject` may be delivered to it.
+    /// Whether a message on `subject` may be delivered to the principal.
     pub fn may_receive(&self, subject: &[u8]) -> bool {
         self.may_subscribe(subject, None)
     }
 
-    /// Whether it may read a stored message through the JetStream API. For a user's stream, only deny rules apply.
+    /// Whether the principal may read a stored message through the JetStream API. For a user's stream, only deny rules apply.
     pub fn may_read_stored(&self, subject: &[u8]) -> bool {
         let resource = subject::split_at_queue(subject).map_or(subject, |(queue, _)| queue);
         if subject::is_reserved(resource) {
@@ -212,8 +212,8 @@ impl Principal {
         })
     }
 
-    /// Whether it may receive every subject of `filter`. Required where deliveries cannot be filtered per reader: shared
-    /// subscriptions, bindings and captures.
+    /// Whether the principal may receive every subject of `filter`. Required where deliveries cannot be filtered per reader:
+    /// shared subscriptions, bindings and captures.
     pub fn may_receive_all(&self, filter: &[u8], reach: Reach) -> bool {
         self.may_subscribe(filter, None) && !self.denies_any(filter, reach)
     }
@@ -238,20 +238,20 @@ impl Principal {
         self.permits(|rules| rules.may_configure(subject))
     }
 
-    /// Whether it may declare the queue or exchange with this subject.
+    /// Whether the principal may declare the queue or exchange with this subject.
     pub fn may_declare(&self, subject: &[u8]) -> bool {
         (self.may_publish(subject) || self.may_receive(subject)) && self.may_configure(subject)
     }
 
-    /// Whether it may change or delete the queue or exchange with this subject, or all those of a filter.
+    /// Whether the principal may change or delete the queue or exchange with this subject, or all those that match a filter.
     pub fn may_manage(&self, filter: &[u8]) -> bool {
         self.may_publish_all(filter, Reach::All)
             && self.may_receive_all(filter, Reach::All)
             && self.permits(|rules| rules.may_configure(filter))
     }
 
-    /// Whether it has full access to the account's topics, queues and exchanges, so that internal state reveals or grants
-    /// nothing more.
+    /// Whether the principal has full access to the account's topics, queues and exchanges, so that internal state reveals or
+    /// grants nothing more.
     pub fn has_full_access(&self) -> bool {
         self.may_publish_all(b">", Reach::Topics)
             && self.may_receive_all(b">", Reach::Topics)
@@ -325,7 +325,7 @@ pub(super) fn expand(
 }
 
 fn expand_filter(filter: &str, user: &str, client_id: Option<&str>) -> String {
-    // A name becomes part of a single token, escaped as the subject that the rule is about.
+    // A name must stay within one token, so escape it in the way that the rule's kind of subject does.
     let escape = |name: &str| {
         let mut token = Vec::new();
         match filter.starts_with("$QUEUE.") || filter.starts_with("$EXCHANGE.") {

@@ -7,8 +7,8 @@ use super::{Principal, Reach};
 use crate::account::Account;
 use crate::config::Permissions;
 
-/// Decides by a message's stored subject, because a stream can hold subjects that its configuration no longer names.
-/// The default may read everything.
+/// A read permission that is checked against each message's stored subject, because a stream can hold subjects that its
+/// configuration no longer names. The default may read everything.
 #[derive(Clone, Default)]
 pub struct Reader(Option<Arc<Principal>>);
 
@@ -29,7 +29,7 @@ impl Reader {
         Self::new(&Principal::service(name, Arc::clone(account), Some(&rules)))
     }
 
-    /// The name by which another node finds the same rules; `None` if it may read everything.
+    /// Returns the user name by which another node finds the same rules, or `None` for an unrestricted reader.
     pub fn restricted_name(&self) -> Option<&str> {
         self.0.as_deref().map(Principal::name)
     }

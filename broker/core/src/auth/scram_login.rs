@@ -1,4 +1,4 @@
-//! Logins by SCRAM: which secret a client has to know, and what it sees that asks for a user who is not there.
+//! SCRAM logins: finds the user's secret, or a decoy that hides that the user does not exist.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,19 +15,19 @@ use crate::config::Credential;
 const NONCE_BYTES: usize = 24;
 const SALT_BYTES: usize = 16;
 
-/// Salts are made of it. Were it made of the passwords, whoever sees a salt could try passwords without asking here.
+/// The seed of generated salts. Deriving them from passwords instead would let anyone who sees a salt guess passwords offline.
 static SEED: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
 
 /// Users who can log in by SCRAM.
 pub(super) struct ScramUsers {
-    /// Their names, for each of [`Mechanism::ALL`].
+    /// User names, for each of [`Mechanism::ALL`].
     names: [Vec<Arc<str>>; 2],
 }
 
-/// What the proof is checked against.
+/// The secret that a proof is checked against.
 enum Secret {
     Stored(Verifier),
-    /// The keys are worked out when the proof is there.
+    /// A plaintext password, whose keys are derived only when the proof arrives.
     Plain {
         password: String,
         salt: Vec<u8>,
@@ -41,7 +41,7 @@ pub struct ScramLogin {
     mechanism: Mechanism,
     exchange: Exchange,
     secret: Secret,
-    /// `None`: there is no such user.
+    /// `None` if the user does not exist.
     identity: Option<Principal>,
 }
 
@@ -60,7 +60,7 @@ impl ScramUsers {
         Self { names }
     }
 
-    /// Bytes that look random, and are the same whenever somebody asks for this user: for a choice, and for a salt.
+    /// Derives pseudorandom bytes that are stable for a user name: eight to pick a decoy, and the rest for a salt.
     fn bytes_for(&self, user: &str) -> ([u8; 8], Vec<u8>) {
         let mut bytes = keyed_hash::<Hmac<Sha512>>(&*SEED, user.as_bytes());
         let salt = bytes.split_off(8);
@@ -69,7 +69,7 @@ impl ScramUsers {
 }
 
 impl User {
-    /// The stored password, if a client can prove by SCRAM that it knows it.
+    /// Returns the stored password, if SCRAM can be used with it.
     fn provable(&self) -> Option<&str> {
         match &self.config.credential {
             Credential::Password(stored) if supports_scram(stored) => Some(stored),
@@ -84,10 +84,10 @@ impl Authenticator {
         !self.scram.names[mechanism as usize].is_empty()
     }
 
-    /// Answers a client's first message with what it needs for its proof. `connection_type` is as in [`Credentials`].
+    /// Answers a client's first message with a challenge. `connection_type` is as in [`Credentials`].
     ///
     /// # Errors
-    /// It is no such message, or nobody can log in by this mechanism.
+    /// The message is malformed, or no user can use this mechanism.
     pub(super) fn begin_scram(
         &self,
         mechanism: Mechanism,
@@ -139,7 +139,8 @@ impl Authenticator {
         }
     }
 
-    /// Somebody who is not there looks like one of those who are, and takes as long to be refused.
+    /// Builds a decoy secret for an unknown user, modelled on a real one, so that neither the challenge nor the timing reveals
+    /// the difference.
     fn stand_in(&self, name: &str, mechanism: Mechanism) -> Option<Secret> {
         let names = &self.scram.names[mechanism as usize];
         let (choice, bytes) = self.scram.bytes_for(name);
@@ -155,15 +156,16 @@ impl Authenticator {
 }
 
 impl ScramLogin {
-    /// The proof takes a millisecond to check: that is for the [`HashPool`](super::HashPool), not for a worker.
+    /// Whether checking the proof takes about a millisecond, and so belongs on the [`HashPool`](super::HashPool) rather than a
+    /// worker.
     pub(super) fn is_slow(&self) -> bool {
         matches!(self.secret, Secret::Plain { .. })
     }
 
-    /// Checks the client's proof: who it is, and what the server proves itself with.
+    /// Verifies the client's proof. Returns the principal and the server's final message.
     ///
     /// # Errors
-    /// It is wrong, or no proof.
+    /// The proof is wrong or malformed.
     pub(super) fn finish(self, message: &[u8]) -> Result<(Principal, String), ScramError> {
         let verifier = match self.secret {
             Secret::Stored(verifier) => verifier,

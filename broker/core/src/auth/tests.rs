@@ -1,4 +1,4 @@
-//! Who gets in, and as whom.
+//! Tests of authentication, reloads and permissions.
 
 use super::scram::{Mechanism, Verifier};
 use super::*;
@@ -150,9 +150,9 @@ fn a_slow_password_is_checked_once() {
         ..shown("a")
     };
     assert!(matches!(users.check(&wrong), Verdict::NeedsHash { .. }));
-    // What is known of one user says nothing of another.
+    // The cache is per user, even for the same hash.
     assert!(matches!(users.check(&shown("b")), Verdict::NeedsHash { .. }));
-    // It outlives a reload, but not a new password.
+    // The cache survives a reload, but not a password change.
     let same = Authenticator::new(&config, &accounts).after(&users);
     assert!(accepted(&same, &shown("a")).is_some());
     let changed = with_passwords(&[("a", &hashes[1])]);
@@ -183,7 +183,7 @@ fn scram_is_for_those_whose_secret_fits() {
         assert!(!login.is_slow());
         challenge.split_once(',').map(|(_, cost)| cost.to_owned())
     };
-    // Twenty bytes of salt and five rounds, whoever asks.
+    // Twenty bytes of salt and five iterations, for known and unknown users alike.
     assert_eq!(
         challenge("s").as_deref(),
         Some("s=BwcHBwcHBwcHBwcHBwcHBwcHBwc=,i=5")
@@ -227,7 +227,7 @@ fn who_was_let_in_before_a_reload_is_looked_at_again() {
     let renewed = |user: &str| after.renew(&before.principal(user, "A", None)?).ok();
     let rights = renewed("a").and_then(|identity| identity.permissions);
     assert!(rights.is_some_and(|rights| !rights.may_publish(b"secret")));
-    // Another password, and no user any more.
+    // User `b` has a new password, and `c` was removed.
     assert!(renewed("b").is_none() && renewed("c").is_none());
 }
 

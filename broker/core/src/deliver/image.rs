@@ -7,16 +7,16 @@ use crate::message::Run;
 use crate::subscription::Subscription;
 use crate::worker::Worker;
 
-/// A body of at least this size stays where it is, when its buffer is reference-counted.
+/// Bodies of at least this size are referenced instead of copied, if their buffer is reference-counted.
 const LARGE_BODY_BYTES: usize = 16 << 10;
 /// An encoded run of at least this size is shared between its recipients instead of copied to each.
 const SHARED_IMAGE_BYTES: usize = 8 << 10;
 
-/// The encoded form of a run, made once for all recipients with the same encoder and subscription id.
+/// Caches a run's encoding for consecutive recipients with the same encoder and subscription ID.
 pub(super) struct Image<'a> {
     worker: &'a Worker,
     recipients: usize,
-    /// The recipient and number of messages that the image in the worker's buffer was made for.
+    /// The recipient and message count that the cached encoding was made for.
     made_for: Option<(&'a Subscription, usize)>,
     shared: Option<Bytes>,
 }

@@ -1,4 +1,4 @@
-//! From a publisher to its recipients: runs, queue groups, and what arrives from other workers and nodes.
+//! Delivery from a publisher to its recipients: runs, queue groups, and batches from other workers and nodes.
 
 mod image;
 mod publisher;
@@ -18,7 +18,7 @@ use crate::subscription::Subscription;
 use crate::tap::Source;
 use crate::worker::{LocalAccount, Worker};
 
-/// A recipient with so many bytes waiting is written to at once, while they are still in the cache.
+/// Pending output at which a recipient is flushed at once, while the data is still in the CPU cache.
 const EAGER_FLUSH_BYTES: usize = 64 << 10;
 
 impl Worker {
@@ -75,7 +75,7 @@ impl Worker {
         }
     }
 
-    /// Gives a run to the taps of its route.
+    /// Passes a run to the taps of its route.
     pub(crate) fn tap(&self, route: &Route, publisher: &Rc<Conn>, run: &Run<'_>) {
         let source = Source {
             account: publisher.account(),
@@ -83,7 +83,7 @@ impl Worker {
             worker: self.index,
             conn: publisher.id(),
         };
-        // All taps must see the same replies: they decide by them which one routes a message.
+        // All taps must see the same reply subjects, by which they decide which of them routes a message.
         let stripped = match publisher.restricts_publish() && route.taps.iter().any(|tap| tap.sends_replies())
         {
             true => publisher.without_denied_replies(run),
@@ -106,8 +106,8 @@ impl Worker {
         }
     }
 
-    /// Gives one message to one member of a queue group; false when it has none. With its origin it says whether nobody else may
-    /// take it.
+    /// Delivers one message to one member of a queue group. Returns false if it has none. `sole` means that the message has no
+    /// other recipient.
     fn deliver_queue(
         &self,
         queue: &QueueRoute,
@@ -126,7 +126,7 @@ impl Worker {
                 if self.deliver_to_member(queue, (run.subject, run), first, publisher) {
                     return true;
                 }
-                // The members of this worker would not take it (own messages without echo, used up): another's may.
+                // All local members declined (no echo, or message limit reached), so try another worker or peer.
                 let Some(place) = queue.elsewhere(true) else {
                     return false;
                 };
@@ -136,7 +136,7 @@ impl Worker {
         }
     }
 
-    /// Tries the members of this worker in turn, from the `first` on.
+    /// Tries this worker's members in turn, starting at index `first`. Returns whether one accepted.
     fn deliver_to_member(
         &self,
         queue: &QueueRoute,
@@ -168,8 +168,7 @@ impl Worker {
         self.outgoing.borrow_mut().push(address, run);
     }
 
-    /// Delivers a run to subscriptions of this worker; returns how many of its messages, from the first on, found
-    /// somebody.
+    /// Delivers a run to subscriptions of this worker. Returns the number of leading messages that had a recipient.
     pub(crate) fn deliver_plain(
         &self,
         targets: &[Rc<Subscription>],
@@ -213,7 +212,7 @@ impl Worker {
         delivered
     }
 
-    /// Asks the connection of a subscription what it takes.
+    /// Asks a subscription's frontend which messages of the run it accepts.
     fn pick(&self, run: &Run<'_>, target: &Subscription, own: bool) -> Picked {
         let conn = target.conn();
         let mut picked = Picked::All;
@@ -224,7 +223,7 @@ impl Worker {
         picked
     }
 
-    /// Counts, bounds and perhaps flushes what was just appended.
+    /// Updates counters after a run was appended, flushes if much is pending, and enforces the pending limit.
     #[inline]
     fn appended(&self, conn: &Rc<Conn>, run: &Run<'_>) {
         conn.count_out(run.entries.len() as u64, run.body_bytes());
@@ -236,7 +235,8 @@ impl Worker {
         if pending < EAGER_FLUSH_BYTES {
             return;
         }
-        // Among what waits may be the publisher's PONG, which promises that other workers have its messages.
+        // Send batches first: the pending output may include the publisher's PONG, which promises that other workers have its
+        // messages.
         self.send_outgoing();
         self.flush(conn);
         let pending = conn.pending_bytes();
@@ -246,7 +246,7 @@ impl Worker {
         }
     }
 
-    /// Delivers a batch of another worker, or of a peer.
+    /// Delivers a batch from another worker or a peer.
     pub(crate) fn deliver_batch(&self, batch: &Batch) {
         let mut matched = Matched::new(self);
         for batch_run in batch
@@ -281,7 +281,7 @@ impl Worker {
         }
     }
 
-    /// The publisher's worker chose this one for a queue group; by now its members may be gone.
+    /// Delivers a message that was routed here for a queue group. The local members may have unsubscribed since.
     fn deliver_sent_to_queue(
         &self,
         local: &LocalAccount,
@@ -330,7 +330,7 @@ impl Worker {
             return batch.gate.iter().for_each(|gate| gate.close_for(STALL));
         };
         if origin.peer.is_some() {
-            // A recipient that stays behind is cut; no other node waits for it.
+            // Backpressure does not cross nodes. A recipient that stays behind is disconnected.
             return;
         }
         let end = Instant::now() + STALL;
@@ -344,20 +344,20 @@ impl Worker {
 }
 
 impl Node {
-    /// Tells the publisher of a run that nobody was there for its messages.
+    /// Reports "no responders" to the publisher for each request in the run.
     pub(crate) fn tell_origin(&self, origin: Origin, run: &Run<'_>) {
         for entry in run.entries.iter().filter(|entry| !entry.reply.is_empty()) {
             self.tell_nobody(origin, run.subject, run.reply(entry));
         }
     }
 
-    /// Tells whoever published a message with a reply subject, at this node or another one, that nobody answers it.
+    /// Reports "no responders" to the publisher of a request, on this node or another.
     pub fn tell_nobody_there(&self, source: Source, subject: &[u8], reply: &[u8]) {
         let peer = match source.node {
             0 => None,
             node => match self.peers.place_of(node) {
                 Some(place) => Some(place),
-                // Its connections are gone, as far as this node can tell.
+                // The publisher's node is no longer a peer.
                 None => return,
             },
         };
@@ -369,7 +369,7 @@ impl Node {
         self.tell_nobody(origin, subject, reply);
     }
 
-    /// The same for one message that had a reply subject.
+    /// Reports "no responders" for one request.
     pub(crate) fn tell_nobody(&self, origin: Origin, subject: &[u8], reply: &[u8]) {
         if let Some(peer) = origin.peer {
             return self.peers.tell_nobody(peer, origin, subject, reply);
@@ -385,7 +385,7 @@ impl Node {
     }
 }
 
-/// The subject that permissions apply to. Rows of Kafka's internal streams have ordinary subjects, so only the
+/// Returns the subject that permissions apply to. Rows of Kafka's internal streams have ordinary subjects, so only the
 /// acknowledgement subject identifies them.
 #[inline]
 fn protected_subject<'a>(run: &Run<'a>) -> &'a [u8] {
@@ -401,12 +401,12 @@ pub(crate) fn tell_no_responders(publisher: &Rc<Conn>, run: &Run<'_>) {
     }
 }
 
-/// The way of a message of a queue group to another worker or peer.
+/// The forwarding of a queue group message to another worker or peer.
 struct Hop<'a> {
     place: usize,
-    /// It is the second.
+    /// This is the second hop; there is no third.
     redirected: bool,
-    /// Nobody else may take it.
+    /// The message has no other recipient.
     sole: bool,
     origin: Option<Origin>,
     from_peer: bool,

@@ -1,4 +1,4 @@
-//! What a connection publishes, collected into runs.
+//! Collects a connection's publishes into runs.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use crate::subject;
 use crate::witness::{Watched, Witness};
 use crate::worker::{LocalAccount, Worker};
 
-/// One connection's messages of one read batch. Consecutive messages of one subject form a run; a run is delivered
-/// when another subject comes, when the caller ends it, and at the end.
+/// Collects one connection's publishes from one read. Consecutive messages with the same subject form a run, which is delivered
+/// when the subject changes, on [`end_run`](Self::end_run), and on drop.
 ///
-/// The caller ends the run before it handles any other command, and calls [`Worker::finish_batch`] after the last.
+/// The caller must end the run before it handles any other command, and call [`Worker::finish_batch`] after the last.
 pub struct Publisher<'a> {
     worker: &'a Worker,
     conn: &'a Rc<Conn>,
@@ -30,15 +30,15 @@ pub struct Publisher<'a> {
     is_delegated: bool,
 }
 
-/// A publish was refused.
+/// The user lacks permission for a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forbidden;
 
-/// Messages of a run at most: its entries stay in the first-level cache.
+/// Maximum messages per run, so that its entries fit in the L1 cache.
 const MAX_RUN: usize = 1024;
 
 impl<'a> Publisher<'a> {
-    /// Messages will be slices of `buffer`; `shared` is the same buffer, where it is reference-counted.
+    /// All messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
     pub fn new(worker: &'a Worker, conn: &'a Rc<Conn>, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
         Self {
             worker,
@@ -55,7 +55,7 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// Whoever publishes has the messages stored by itself: taps that [store](crate::Tap::stores) leave them out.
+    /// Skips the taps that [store](crate::Tap::stores) messages, because the caller stores them itself.
     #[must_use]
     pub fn stored_apart(mut self) -> Self {
         self.is_stored_apart = true;
@@ -69,7 +69,7 @@ impl<'a> Publisher<'a> {
         self
     }
 
-    /// The connection's account or permissions changed.
+    /// Must be called after the connection's account or permissions change.
     pub fn identity_changed(&mut self) {
         self.end_run();
         self.local = self.worker.account(self.conn.account());
@@ -110,7 +110,7 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Publishes one message behind all that came before, and tells the witness where it goes.
+    /// Publishes one message after all earlier ones, and reports its recipients to `tracer`.
     ///
     /// # Errors
     /// The user may not publish to this subject.
@@ -171,7 +171,7 @@ impl<'a> Publisher<'a> {
                     .may_request(&self.worker.node.guards, subject, reply, payload))
     }
 
-    /// Delivers what was collected.
+    /// Delivers the current run.
     pub fn end_run(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         self.deliver(bytes);

@@ -7,12 +7,12 @@ use super::trie::Node;
 
 const BITS: u32 = 5;
 const MASK: u64 = (1 << BITS) - 1;
-/// Past this the hash is used up, and equal hashes share a list.
+/// Beyond this shift the hash has no bits left, and colliding nodes share a list.
 const MAX_SHIFT: u32 = 60;
 
 static HASHER: LazyLock<foldhash::fast::RandomState> = LazyLock::new(foldhash::fast::RandomState::default);
 
-/// Hash of a token; the seed changes with each process, so that clients cannot aim for collisions.
+/// Hashes a token. The seed is random per process, so that clients cannot provoke collisions.
 pub(super) fn hash(token: &[u8]) -> u64 {
     use std::hash::{BuildHasher, Hasher};
     let mut hasher = HASHER.build_hasher();
@@ -25,7 +25,7 @@ pub(super) struct Children<V>(Option<Arc<Branch<V>>>);
 
 #[derive(Clone)]
 struct Branch<V> {
-    /// Bit i: a slot for hash bits i stands at the place that the lower bits count.
+    /// Bit `i` is set if there is a slot for hash chunk `i`. The slot's index is the number of lower bits that are set.
     bitmap: u32,
     slots: Vec<Slot<V>>,
 }
@@ -34,7 +34,7 @@ struct Branch<V> {
 enum Slot<V> {
     Leaf(Arc<Node<V>>),
     Branch(Arc<Branch<V>>),
-    /// Nodes whose whole hashes are equal.
+    /// Nodes with colliding hashes.
     Equal(Vec<Arc<Node<V>>>),
 }
 
@@ -76,12 +76,12 @@ impl<V: Clone> Children<V> {
         Arc::make_mut(self.place(token, hash, || Arc::new(Node::new(token, hash))))
     }
 
-    /// Puts a node there, in the place of one with the same token.
+    /// Inserts a node, replacing any with the same token.
     pub(super) fn put(&mut self, node: &Arc<Node<V>>) {
         *self.place(&node.token, node.hash, || Arc::clone(node)) = Arc::clone(node);
     }
 
-    /// Where the node of a token is, which is made if there is none.
+    /// Returns the node for a token, creating it with `make` if necessary.
     fn place(&mut self, token: &[u8], hash: u64, make: impl Fn() -> Arc<Node<V>>) -> &mut Arc<Node<V>> {
         let branch = self.0.get_or_insert_with(|| {
             Arc::new(Branch {
@@ -156,7 +156,7 @@ impl<V: Clone> Branch<V> {
         }
     }
 
-    /// Takes the node away; true when nothing is left.
+    /// Removes a token's node. Returns true if the branch is now empty.
     fn remove(this: &mut Arc<Self>, token: &[u8], hash: u64, shift: u32) -> bool {
         let bit = bit(hash, shift);
         if this.bitmap & bit == 0 {
@@ -181,7 +181,8 @@ impl<V: Clone> Branch<V> {
 }
 
 impl<V> Slot<V> {
-    /// A leaf of another token goes one level down, or into a list when the hash is used up.
+    /// If this slot holds another token's leaf, moves it one level down, or into a collision list if the hashes cannot be told
+    /// apart.
     fn make_room(&mut self, token: &[u8], hash: u64, shift: u32) {
         let Slot::Leaf(other) = self else { return };
         if *other.token == *token {

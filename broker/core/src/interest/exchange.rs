@@ -1,4 +1,4 @@
-//! What nodes tell each other of their interest: this node's own as a whole, and what peers want.
+//! Interest exchange between nodes: reads this node's aggregate interest, and records that of peers.
 
 use std::sync::Arc;
 
@@ -8,24 +8,24 @@ use super::places::{WORKERS, is_worker};
 use super::trie::Trie;
 use super::{SHARDS, shard_of};
 
-/// What a peer wants at a filter from now on.
+/// A node's new interest in one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Change<'a> {
     pub(crate) filter: &'a [u8],
-    /// A queue group; `None`: plain subscriptions.
+    /// The queue group, or `None` for plain subscriptions.
     pub(crate) queue: Option<&'a [u8]>,
-    /// Members of the group; plain: 0 or 1.
+    /// The group's member count, or 0 or 1 for plain subscriptions.
     pub(crate) count: u32,
 }
 
-/// A filter, and a queue group there.
+/// A filter, and optionally a queue group on it.
 type Entry = (Box<[u8]>, Option<Arc<[u8]>>);
 
-/// Entries of a peer that are taken away without letting others have their turn.
+/// Entries of a peer that are removed per acquisition of the write locks.
 const REMOVED_A_TURN: usize = 512;
 
 impl NodeInterest {
-    /// Makes what a peer wants so; returns by how many its entries have grown.
+    /// Applies changes to a peer's interest. Returns the change in its number of entries.
     pub(crate) fn set_peer(&self, peer: usize, changes: &[Change<'_>]) -> isize {
         let mut by_shard: [Vec<&Change<'_>>; SHARDS] = std::array::from_fn(|_| Vec::new());
         for change in changes {
@@ -40,8 +40,7 @@ impl NodeInterest {
         grown
     }
 
-    /// What this node as a whole wants at a filter: members of the queue group, or 1 where there are plain
-    /// subscriptions.
+    /// Returns this node's interest in a filter: the queue group's member count, or 1 if there are plain subscriptions.
     pub(crate) fn own_count(&self, filter: &[u8], queue: Option<&[u8]>) -> u32 {
         let trie = self.shards[shard_of(filter)].trie.load();
         let Some(interest) = trie.get(filter) else {
@@ -56,8 +55,8 @@ impl NodeInterest {
         }
     }
 
-    /// Visits all that this node as a whole wants, and what is being changed meanwhile: either it is visited, or
-    /// whoever changes it sees what the caller did before this call.
+    /// Visits all of this node's own interest. A concurrent change is either visited, or its author sees everything that the
+    /// caller did before this call.
     pub(crate) fn visit_own(&self, visit: &mut dyn FnMut(Change<'_>)) {
         self.visit_all(&mut |filter, interest| {
             if interest.is_own() {
@@ -77,10 +76,10 @@ impl NodeInterest {
         });
     }
 
-    /// Takes away what a peer wants, except what is to be kept; returns how many entries that were.
+    /// Removes a peer's interest, except the entries that `keep` accepts. Returns the number removed.
     pub(crate) fn remove_peer(&self, peer: usize, keep: &dyn Fn(&Change<'_>) -> bool) -> usize {
         let found = self.entries_of(peer, keep);
-        // A piece at a time: those who subscribe wait for their turn meanwhile.
+        // In batches, because subscribers wait for the same locks.
         for found in found.chunks(REMOVED_A_TURN) {
             let changes: Vec<_> = found
                 .iter()
@@ -95,7 +94,7 @@ impl NodeInterest {
         found.len()
     }
 
-    /// What a peer wants, except what is left out.
+    /// Lists a peer's interest, except the entries that `is_left_out` accepts.
     fn entries_of(&self, peer: usize, is_left_out: &dyn Fn(&Change<'_>) -> bool) -> Vec<Entry> {
         let mut found: Vec<Entry> = Vec::new();
         self.visit_all(&mut |filter, interest| {
@@ -119,7 +118,7 @@ impl NodeInterest {
     fn visit_all(&self, visit: &mut dyn FnMut(&[u8], &Interest)) {
         for shard in &self.shards {
             let turn = shard.turn();
-            // The nodes are shared, and not the version: that one may be changed while this takes long.
+            // Clone the root instead of holding the version, so that writers can reuse that version during a long visit.
             let trie = Trie::clone(&shard.trie.load());
             drop(turn);
             trie.for_each(visit);
@@ -128,7 +127,7 @@ impl NodeInterest {
 }
 
 impl Shard {
-    /// All changes in one new version, or in none where only numbers of members change.
+    /// Applies all changes in one new trie version, or in none if only member counts change.
     fn set_peer(&self, peer: usize, changes: &[&Change<'_>]) -> isize {
         let mut turn = self.turn();
         let now = self.trie.load();
@@ -152,12 +151,12 @@ impl Shard {
 }
 
 impl Interest {
-    /// This node as a whole wants the filter's messages, queue groups aside.
+    /// Whether this node has plain subscriptions or shared taps on the filter.
     pub(super) fn is_own(&self) -> bool {
         self.plain & WORKERS != 0 || self.taps.iter().any(|tap| tap.tap.is_shared())
     }
 
-    /// Members that this node has of a queue group.
+    /// Returns a queue group's member count on this node.
     fn own_members(queue: &QueueInterest) -> u32 {
         let own = queue.members.iter().filter(|(place, _)| is_worker(*place));
         own.map(|(_, members)| members.count()).sum()
@@ -169,7 +168,7 @@ impl Interest {
         Some(&found.1)
     }
 
-    /// Returns by how many the peer's entries have grown.
+    /// Returns the change in the peer's number of entries.
     fn set_peer(&mut self, peer: usize, change: &Change<'_>) -> isize {
         let wanted = change.count > 0;
         let Some(name) = change.queue else {
@@ -188,7 +187,7 @@ impl Interest {
     }
 }
 
-/// Only the number of members is another: that needs no new version.
+/// Updates an existing queue group's member count in place, which needs no new version. Returns false for any other change.
 fn set_count(trie: &Trie<Interest>, peer: usize, change: &Change<'_>) -> bool {
     let members = change
         .queue

@@ -1,4 +1,4 @@
-//! A worker's own interest: which of its subscriptions want a subject. Single-threaded.
+//! One worker's subscriptions, indexed by filter. Single-threaded.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub struct LocalInterest {
     shards: [(Trie<Here>, u64); SHARDS],
 }
 
-/// Subscriptions at one filter.
+/// The subscriptions on one filter.
 #[derive(Clone, Default)]
 struct Here {
     plain: Vec<Rc<Subscription>>,
@@ -27,7 +27,7 @@ struct Here {
 struct Queue {
     name: Arc<[u8]>,
     members: Vec<Rc<Subscription>>,
-    /// What the node-wide trie tells others.
+    /// The member count, shared with the node-wide trie.
     count: Arc<Members>,
 }
 
@@ -40,12 +40,12 @@ impl Value for Here {
 /// A queue group's name and its members.
 pub type GroupMatch = (Arc<[u8]>, Vec<Rc<Subscription>>);
 
-/// Subscriptions that match a subject. A queue group that matched through several filters is one group.
+/// Subscriptions that match a subject. A queue group that matched through several filters appears once.
 #[derive(Default)]
 pub struct LocalMatch {
     pub plain: Vec<Rc<Subscription>>,
     pub queues: Vec<GroupMatch>,
-    /// How many tokens of the subject decided about it, as [`Trie::visit`] counts them.
+    /// Number of leading subject tokens that determined the result; see [`Trie::visit`].
     pub decisive: usize,
 }
 
@@ -63,7 +63,7 @@ impl LocalInterest {
         (self.shards[shard].1, self.shards[WILDCARD_SHARD].1)
     }
 
-    /// Adds a subscription here and, where it is the first of its kind, to the node's interest.
+    /// Adds a subscription. The first of its filter and queue group is also added to the node-wide interest.
     pub(crate) fn insert(&mut self, subscription: &Rc<Subscription>, account: &Account) {
         let filter = subscription.filter();
         let (trie, generation) = &mut self.shards[shard_of(filter)];
@@ -93,7 +93,7 @@ impl LocalInterest {
         });
     }
 
-    /// Takes a subscription away, here and, where it was the last of its kind, from the node's interest.
+    /// Removes a subscription. The last of its filter and queue group is also removed from the node-wide interest.
     pub(crate) fn remove(&mut self, subscription: &Rc<Subscription>, account: &Account) {
         let filter = subscription.filter();
         let (trie, generation) = &mut self.shards[shard_of(filter)];
@@ -123,7 +123,7 @@ impl LocalInterest {
         });
     }
 
-    /// Queue groups at `filter` other than `name`; 0 when `name` is one of them.
+    /// Returns the number of queue groups on `filter`, or 0 if `name` is already one of them.
     pub fn groups_beside(&self, filter: &[u8], name: &[u8]) -> usize {
         let Some(here) = self.shards[shard_of(filter)].0.get(filter) else {
             return 0;
@@ -142,7 +142,7 @@ impl LocalInterest {
         }
     }
 
-    /// All subscriptions that match `subject`.
+    /// Returns all subscriptions that match `subject`.
     pub fn matches(&self, subject: &[u8]) -> LocalMatch {
         let mut found = LocalMatch::default();
         let mut collect = |here: &Here| {
@@ -166,7 +166,8 @@ impl LocalInterest {
     }
 }
 
-/// Appends, and remembers where: a client may hold 100,000 subscriptions to one filter and close.
+/// Appends a subscription and records its index, for removal in constant time: a client may close with 100,000 subscriptions to
+/// one filter.
 fn put(subscriptions: &mut Vec<Rc<Subscription>>, subscription: &Rc<Subscription>) {
     subscription.set_place(subscriptions.len());
     subscriptions.push(Rc::clone(subscription));

@@ -1,15 +1,15 @@
-//! How many members a queue group has.
+//! Member counts of queue groups.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::places::Places;
 
-/// Members of one queue group at one filter and place.
+/// The member count of one queue group on one filter, on one worker or peer.
 #[derive(Default)]
 pub struct Members {
     count: AtomicU32,
-    /// Peers in whose queue a word about a change waits: another one would tell them nothing more.
+    /// Peers that already have a change notification queued, and so need no further one.
     told: AtomicU64,
 }
 
@@ -38,12 +38,13 @@ impl Members {
         self.count.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Those of `peers` that are to be told of a change that was just made.
+    /// Marks `peers` as notified of a change, and returns those that were not already.
     pub(crate) fn to_tell(&self, peers: Places) -> Places {
         peers & !self.told.fetch_or(peers, Ordering::AcqRel)
     }
 
-    /// The word for a peer is taken from its queue: what is counted from now on is as new as any change before.
+    /// Records that a peer's notification was dequeued. A count read after this reflects all earlier changes, and later ones
+    /// notify again.
     pub(crate) fn is_telling(&self, peer: Places) {
         self.told.fetch_and(!peer, Ordering::AcqRel);
     }

@@ -1,8 +1,8 @@
-//! Who wants which subjects.
+//! Subscription interest, at two levels.
 //!
-//! Two levels live here: [`NodeInterest`] says which *workers* and which *peers* want a subject (persistent, read without
-//! a lock), and [`LocalInterest`] says which of one worker's *subscriptions* do (single-threaded). Both are sharded
-//! alike, by the first token, so that churn in one corner (inboxes, mostly) leaves other cached results valid.
+//! [`NodeInterest`] maps a subject to the interested workers and peers; it is a persistent trie that is read without a lock.
+//! [`LocalInterest`] maps it to one worker's subscriptions, and is single-threaded. Both are sharded by the first token, so that
+//! churn in one shard (mostly inboxes) leaves the cached routes of others valid.
 
 mod children;
 mod exchange;
@@ -19,15 +19,15 @@ pub use node::{Interest, NodeInterest, QueueInterest};
 pub use places::{MAX_PEERS, MAX_WORKERS, Places};
 pub use trie::{Trie, Value};
 
-/// Shard of filters that start with a wildcard: it matters to every subject.
+/// The shard of filters that start with a wildcard, which can match any subject.
 pub const WILDCARD_SHARD: usize = 0;
-/// Shard of tokens with a leading underscore (`_INBOX`): it changes all the time.
+/// The shard of first tokens with a leading underscore (`_INBOX`), which changes constantly.
 const INBOX_SHARD: usize = 1;
 const FIRST_HASHED_SHARD: usize = 2;
 /// Shards of one account's interest.
 pub const SHARDS: usize = 16;
 
-/// The shard of a filter, or of a subject (which is never the wildcard shard unless it starts with a wildcard).
+/// Returns the shard of a filter or subject, by its first token.
 pub fn shard_of(filter: &[u8]) -> usize {
     let first = filter.split(|&byte| byte == b'.').next().unwrap_or_default();
     match first {

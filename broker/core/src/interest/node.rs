@@ -1,4 +1,4 @@
-//! Node-wide interest: which workers and which peers want a subject.
+//! Node-wide interest: the workers and peers that subscribe to each filter.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,13 +13,12 @@ use super::{SHARDS, WILDCARD_SHARD, shard_of};
 use crate::subject::is_internal;
 use crate::tap::TapInterest;
 
-/// What is wanted at one filter.
+/// The interest in one filter.
 #[derive(Clone, Default)]
 pub struct Interest {
     /// Workers with a plain subscription, and peers with one on any of their workers.
     pub plain: Places,
     pub queues: Vec<QueueInterest>,
-    /// Who takes its messages besides subscriptions.
     pub taps: Vec<TapInterest>,
 }
 
@@ -27,7 +26,7 @@ pub struct Interest {
 #[derive(Clone)]
 pub struct QueueInterest {
     pub name: Arc<[u8]>,
-    /// Places that have members, and how many. Counts change without a new version of the trie.
+    /// Each worker or peer with members, and their count. Counts change without a new version of the trie.
     pub members: Vec<(usize, Arc<Members>)>,
 }
 
@@ -37,7 +36,7 @@ impl Value for Interest {
     }
 }
 
-/// One account's interest on this node. Readers take no lock; writers take turns, a shard at a time.
+/// One account's interest on this node. Readers take no lock; writers lock one shard.
 pub struct NodeInterest {
     pub(super) shards: [Shard; SHARDS],
 }
@@ -45,31 +44,30 @@ pub struct NodeInterest {
 #[derive(Default)]
 pub(super) struct Shard {
     pub(super) trie: ArcSwap<Trie<Interest>>,
-    /// Places with plain subscriptions to any of its filters.
+    /// Workers and peers with a plain subscription to any filter of the shard.
     plain: AtomicU64,
-    /// Filters with queue groups or taps.
+    /// Number of filters with queue groups or taps.
     shared: AtomicUsize,
-    /// Grows with each new version of the trie, after it is readable.
+    /// Incremented for each new version of the trie, after that is readable.
     generation: AtomicU64,
     writer: Mutex<Spare>,
 }
 
-/// The version before the one that is read. It becomes the next one, changed in place where its readers have let go of it: to
-/// copy what a change meets on its way down touches a hundred other nodes among a million filters.
+/// A shard's writer state, with the previous trie version. That version is updated in place to become the next one, unless
+/// readers still hold it. Path copying instead would touch about a hundred nodes per change with a million filters.
 #[derive(Default)]
 pub(super) struct Spare {
     trie: Option<Arc<Trie<Interest>>>,
-    /// Where it is older than the one that is read.
+    /// The filters at which `trie` differs from the published version.
     behind: Vec<Box<[u8]>>,
-    /// What is known of all filters of the shard.
     pub(super) census: Census,
 }
 
-/// Filters of a shard, counted.
+/// Counts of a shard's filters.
 pub(super) struct Census {
-    /// Those with plain subscriptions, by place.
+    /// Filters with plain subscriptions, by worker or peer.
     plain: [u32; u64::BITS as usize],
-    /// Those with queue groups or taps.
+    /// Filters with queue groups or taps.
     shared: usize,
 }
 
@@ -83,7 +81,7 @@ impl Default for Census {
 }
 
 impl Census {
-    /// Changes what stands at one filter.
+    /// Applies a change to one filter's interest, and updates the counts.
     pub(super) fn count<R>(&mut self, interest: &mut Interest, change: impl FnOnce(&mut Interest) -> R) -> R {
         let before = (interest.plain, interest.is_shared());
         let result = change(interest);
@@ -113,16 +111,14 @@ impl Default for NodeInterest {
 }
 
 impl NodeInterest {
-    /// Generations of the two shards that decide about a subject of `shard`: a cached result is as good as new
-    /// while they stand still.
+    /// Returns the generations of `shard` and the wildcard shard. A cached route stays valid while both are unchanged.
     #[inline]
     pub fn generations(&self, shard: usize) -> (u64, u64) {
         let of = |shard: usize| self.shards[shard].generation.load(Ordering::Acquire);
         (of(shard), of(WILDCARD_SHARD))
     }
 
-    /// Visits the interest of every filter that matches. Returns how many tokens decided about it, as
-    /// [`Trie::visit`] does.
+    /// Visits the interest of every matching filter. Returns the number of significant tokens, as [`Trie::visit`] does.
     pub fn visit(&self, subject: &[u8], mut visit: impl FnMut(&Interest)) -> usize {
         let shard = shard_of(subject);
         let decisive = self.shards[shard].trie.load().visit(subject, &mut visit);
@@ -133,14 +129,13 @@ impl NodeInterest {
         decisive.max(wild)
     }
 
-    /// False: all subjects of one more token behind `parent` match the same filters.
+    /// Whether subjects of the form `parent.x` can match different filters, depending on `x`.
     pub(crate) fn tells_apart(&self, parent: &[u8]) -> bool {
         let of = |shard: usize| self.shards[shard].trie.load().tells_apart(parent);
         of(shard_of(parent)) || of(WILDCARD_SHARD)
     }
 
-    /// As [`NodeInterest::visit`], for a worker that knows its own plain subscriptions: where nobody else wants anything, there
-    /// is nothing to look for.
+    /// Like [`NodeInterest::visit`], for a worker that knows its own plain subscriptions. Skips shards that hold nothing else.
     pub(crate) fn visit_others(
         &self,
         worker: usize,
@@ -155,13 +150,13 @@ impl NodeInterest {
         decisive.max(self.shards[WILDCARD_SHARD].visit_others(worker, subject, &mut visit))
     }
 
-    /// A worker's first plain subscription to `filter` came, or its last one went. True: what this node as a whole
-    /// wants has changed.
+    /// Records that a worker gained its first plain subscription to `filter`, or lost its last. Returns whether the node's
+    /// interest, as peers see it, changed.
     pub fn set_plain(&self, filter: &[u8], worker: usize, wanted: bool) -> bool {
         self.update_own(filter, |interest| set_bit(&mut interest.plain, worker, wanted))
     }
 
-    /// A worker's first member of a queue group came. Returns the count to keep, set to one.
+    /// Records a worker's first member of a queue group. Returns the worker's member count, initially one.
     pub fn add_queue(&self, filter: &[u8], name: &Arc<[u8]>, worker: usize) -> Arc<Members> {
         let members = Members::new(1);
         self.update(filter, |interest| {
@@ -170,24 +165,24 @@ impl NodeInterest {
         members
     }
 
-    /// A worker's last member of a queue group went.
+    /// Records that a worker lost its last member of a queue group.
     pub fn remove_queue(&self, filter: &[u8], name: &[u8], worker: usize) {
         self.update(filter, |interest| interest.remove_members(name, worker));
     }
 
-    /// A tap came. True: what this node as a whole wants has changed.
+    /// Adds a tap. Returns whether the node's interest, as peers see it, changed.
     pub(crate) fn add_tap(&self, filter: &[u8], tap: TapInterest) -> bool {
         self.update_own(filter, |interest| interest.taps.push(tap))
     }
 
-    /// A tap went. True: what this node as a whole wants has changed.
+    /// Removes a tap. Returns whether the node's interest, as peers see it, changed.
     pub(crate) fn remove_tap(&self, filter: &[u8], number: u64) -> bool {
         self.update_own(filter, |interest| {
             interest.taps.retain(|tap| tap.number != number);
         })
     }
 
-    /// Somebody subscribes to the subject, in a queue group or alone.
+    /// Whether any plain or queue subscription matches the subject.
     pub fn has_subscribers(&self, subject: &[u8]) -> bool {
         let mut found = false;
         self.visit(subject, |interest| {
@@ -196,7 +191,7 @@ impl NodeInterest {
         found
     }
 
-    /// The same by a filter that does not begin with a wildcard.
+    /// Like [`has_subscribers`](Self::has_subscribers), ignoring filters that start with a wildcard.
     pub fn has_named_subscribers(&self, subject: &[u8]) -> bool {
         let mut found = false;
         let trie = self.shards[shard_of(subject)].trie.load();
@@ -222,7 +217,7 @@ impl NodeInterest {
         result
     }
 
-    /// True: what this node as a whole wants has changed, queue groups aside.
+    /// Applies a change, and returns whether [`Interest::is_own`] changed with it.
     fn update_own(&self, filter: &[u8], change: impl FnOnce(&mut Interest)) -> bool {
         self.update(filter, |interest| {
             let before = interest.is_own();
@@ -242,15 +237,15 @@ impl Shard {
     }
 
     pub(super) fn turn(&self) -> MutexGuard<'_, Spare> {
-        // A writer that panicked left the published trie as it was, and has taken the spare one with it.
+        // A writer that panicked left the published trie intact, and had already taken the spare one.
         self.writer.lock()
     }
 
-    /// A version to be changed, equal to the one that is read.
+    /// Returns a writable version that equals the published one.
     pub(super) fn next(&self, spare: &mut Spare) -> Arc<Trie<Interest>> {
         let now = self.trie.load();
         let mut next = spare.trie.take().unwrap_or_else(|| Arc::clone(&now));
-        // Whoever still reads it keeps what it reads.
+        // Copies if a reader still holds this version.
         let trie = Arc::make_mut(&mut next);
         for filter in spare.behind.drain(..) {
             trie.take_over(&filter, &now);
@@ -258,7 +253,7 @@ impl Shard {
         next
     }
 
-    /// Makes a version readable that differs from the one before at these filters.
+    /// Publishes a version that differs from the current one at the `changed` filters.
     pub(super) fn publish<'f>(
         &self,
         next: Arc<Trie<Interest>>,
@@ -274,7 +269,7 @@ impl Shard {
 }
 
 impl Interest {
-    /// It is wanted by others than plain subscriptions.
+    /// Whether the filter has queue groups or taps.
     fn is_shared(&self) -> bool {
         !self.queues.is_empty() || !self.taps.is_empty()
     }

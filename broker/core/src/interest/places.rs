@@ -1,17 +1,16 @@
-//! Where messages go: to workers of this node and to peers, other nodes of the cluster. Each is one bit of a word.
+//! Routing destinations: this node's workers and its peers, each one bit of a 64-bit set.
 
-/// A set of places, one bit each: first the workers of this node, then its peers.
+/// A bit set of destinations: first this node's workers, then its peers.
 pub type Places = u64;
 
-/// Workers of a node at most.
 pub const MAX_WORKERS: usize = 48;
-/// Other nodes that a node is linked to at most.
+/// Maximum number of other nodes that a node can be linked to.
 pub const MAX_PEERS: usize = 16;
 
-/// All that can be a worker; the rest are peers.
+/// The bits of workers; the rest are peers.
 pub(crate) const WORKERS: Places = (1 << MAX_WORKERS) - 1;
 
-/// The places of a set.
+/// Iterates over the destinations in a set, in ascending order.
 #[inline]
 pub(crate) fn each(mut places: Places) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
@@ -21,7 +20,7 @@ pub(crate) fn each(mut places: Places) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The place is a worker of this node.
+/// Whether the destination is a worker rather than a peer.
 #[inline]
 pub(crate) fn is_worker(place: usize) -> bool {
     place < MAX_WORKERS

@@ -1,26 +1,26 @@
-//! A persistent trie of filters.
+//! A persistent trie of subject filters.
 //!
-//! One implementation serves both levels of interest: whoever holds the only reference changes it in place, and
-//! whoever shares it with readers copies the path from the root (`Arc::make_mut` on the way down does either).
+//! It serves both levels of interest. `Arc::make_mut` on the way down updates a uniquely owned trie in place, and copies the
+//! path of one that is shared with readers.
 
 use std::sync::Arc;
 
 use super::children::Children;
 use crate::subject;
 
-/// What stands at a filter.
+/// The value stored for a filter.
 pub trait Value: Clone + Default {
-    /// Nothing is left here: the path may be pruned.
+    /// Whether the value can be removed and its path pruned.
     fn is_empty(&self) -> bool;
 }
 
-/// Filters and what stands at them.
+/// A map from subject filters to values.
 #[derive(Clone)]
 pub struct Trie<V> {
     root: Arc<Node<V>>,
 }
 
-/// One token of a filter. `>` is not a node: it is a value of its parent.
+/// One token of a filter. A trailing `>` has no node: its value is stored in its parent.
 #[derive(Clone)]
 pub(super) struct Node<V> {
     pub(super) token: Arc<[u8]>,
@@ -57,36 +57,36 @@ impl<V: Value> Default for Trie<V> {
 }
 
 impl<V: Value> Trie<V> {
-    /// Changes what stands at `filter`, which must be insertable; the path is made or pruned as needed.
+    /// Updates the value of `filter`, which must be insertable. The path is created or pruned as needed.
     pub fn update<R>(&mut self, filter: &[u8], change: impl FnOnce(&mut V) -> R) -> R {
         debug_assert!(subject::is_insertable(filter), "filter {filter:?}");
         let mut tokens = subject::tokens(filter).peekable();
         update(Arc::make_mut(&mut self.root), &mut tokens, change)
     }
 
-    /// Makes what stands at `filter` so as it is in a newer version; the last part of the way is shared with that.
+    /// Copies the value of `filter` from a newer version, sharing the last node of its path with that version.
     pub(super) fn take_over(&mut self, filter: &[u8], newer: &Self) {
         let mut tokens = subject::tokens(filter).peekable();
         take_over(Arc::make_mut(&mut self.root), &newer.root, &mut tokens);
     }
 
-    /// Visits what stands at every filter that matches `subject`. Returns how many of its tokens decided about that:
-    /// all subjects that begin with these, and have more, match the same filters.
+    /// Visits the value of every filter that matches `subject`. Returns the number of significant tokens: all subjects that
+    /// start with these and have more tokens match the same filters.
     pub fn visit<'t>(&'t self, subject: &[u8], visit: &mut impl FnMut(&'t V)) -> usize {
         visit_node(&self.root, subject::tokens(subject), 0, visit)
     }
 
-    /// False: all subjects of one more token behind `parent` match the same filters.
+    /// Whether subjects of the form `parent.x` can match different filters, depending on `x`.
     pub(super) fn tells_apart(&self, parent: &[u8]) -> bool {
         names_next(&self.root, subject::tokens(parent))
     }
 
-    /// Visits every filter with what stands there, in no order.
+    /// Visits every filter and its value, in no particular order.
     pub fn for_each<'t>(&'t self, visit: &mut dyn FnMut(&[u8], &'t V)) {
         each_node(&self.root, &mut Vec::new(), visit);
     }
 
-    /// What stands at exactly this filter.
+    /// Returns the value of exactly this filter.
     pub fn get(&self, filter: &[u8]) -> Option<&V> {
         let mut node = &*self.root;
         let mut tokens = subject::tokens(filter).peekable();
@@ -160,7 +160,7 @@ fn update_value<V: Value, R>(place: &mut Option<Arc<V>>, change: impl FnOnce(&mu
     result
 }
 
-/// Visits the values of a node and of all below it; `path` is the node's filter.
+/// Visits the values of a node and its descendants. `path` is the node's filter.
 fn each_node<'t, V: Value>(node: &'t Node<V>, path: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8], &'t V)) {
     let len = path.len();
     let descend = |path: &mut Vec<u8>, token: &[u8]| {
@@ -216,7 +216,7 @@ fn visit_node<'t, 'a, V: Value>(
     decisive
 }
 
-/// Some filter that matches these tokens goes on with a literal one.
+/// Whether any filter that matches these tokens continues with a literal token.
 fn names_next<'a, V>(node: &Node<V>, mut tokens: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
     let Some(token) = tokens.next() else {
         return !node.children.is_empty();
@@ -251,7 +251,7 @@ mod tests {
         found
     }
 
-    /// All filters with what stands there.
+    /// Lists all filters with their values.
     fn listed(trie: &Trie<Ids>) -> BTreeMap<String, Vec<u32>> {
         let mut listed = BTreeMap::new();
         trie.for_each(&mut |filter, ids| {

@@ -1,4 +1,4 @@
-//! What arrives from a peer: its interest, and messages for the subscriptions of this node.
+//! Incoming traffic from a peer: its interest, and messages for this node's subscriptions.
 
 use std::sync::Arc;
 
@@ -12,18 +12,18 @@ use crate::message::{Address, Batch, Origin, Run};
 use crate::subject;
 use crate::tap::{self, Source, Tap};
 
-/// What arrived from a peer at once. It is taken in message by message; [`Arrival::finish`] hands the runs to the workers.
-/// What the peer wants stands before any of its runs is delivered.
+/// Collects the messages received from a peer in one read. [`InboundBatch::finish`] sends their runs to the workers, after the
+/// interest changes among them have been applied.
 pub struct Arrival<'p> {
     peer: &'p Peer,
-    /// The account of the last message: most come in the same.
+    /// The account of the last message, since most consecutive ones share it.
     account: Option<Arc<Account>>,
     wanted: Vec<WantedThere>,
     batch: Batch,
     places: Places,
 }
 
-/// Interest that is not yet there, all in the account of the arrival.
+/// An interest change that is not applied yet. It belongs to the batch's current account.
 struct WantedThere {
     filter: Box<[u8]>,
     queue: Option<Box<[u8]>>,
@@ -41,7 +41,7 @@ impl<'p> Arrival<'p> {
         }
     }
 
-    /// Takes one message in. A run's bodies are copied, unless it is in a shared buffer.
+    /// Processes one message. A run's bodies are copied unless they are in a shared buffer.
     pub fn take(&mut self, message: &PeerMessage<'_>) {
         match message {
             PeerMessage::Wanted(wanted) => self.take_wanted(wanted),
@@ -60,7 +60,7 @@ impl<'p> Arrival<'p> {
         }
     }
 
-    /// Hands the runs to the workers. `receipt` is dropped when all of them have handled theirs.
+    /// Sends the runs to the workers. `receipt` is dropped when all of them have processed theirs.
     pub fn finish(mut self, receipt: impl Send + Sync + 'static) {
         self.settle();
         if self.places != 0 {
@@ -82,7 +82,7 @@ impl<'p> Arrival<'p> {
         });
     }
 
-    /// What the peer wants stands from now on.
+    /// Applies the pending interest changes.
     fn settle(&mut self) {
         let Some(account) = self.account.as_ref().filter(|_| !self.wanted.is_empty()) else {
             return;
@@ -101,7 +101,7 @@ impl<'p> Arrival<'p> {
         self.wanted.clear();
     }
 
-    /// The account of this name, which is made if it is not known here: its users may connect later.
+    /// Switches to the named account, creating it if it is unknown here, since its users may connect later.
     fn account(&mut self, name: &str) -> Arc<Account> {
         if let Some(account) = self.account.as_ref().filter(|account| account.name == name) {
             return Arc::clone(account);
@@ -121,7 +121,7 @@ impl<'p> Arrival<'p> {
         let places = found.places();
         let tapped = !found.taps.is_empty();
         if tapped {
-            // A tap may answer at once.
+            // Apply pending interest first, because a tap may respond at once.
             self.settle();
             let source = self.source(&account, message.origin);
             tap::give(&found.taps, source, run);
@@ -175,7 +175,7 @@ impl<'p> Arrival<'p> {
             .count_in(run.entries.len() as u64, run.body_bytes());
     }
 
-    /// The peer's connection, named so that it can be told.
+    /// Identifies the peer's connection, for "no responders" notices.
     fn origin(&self, origin: PeerOrigin) -> Origin {
         Origin {
             peer: Some(self.peer.place),
@@ -194,11 +194,11 @@ impl<'p> Arrival<'p> {
     }
 }
 
-/// Who wants a run at this node.
+/// The local recipients of a run from a peer.
 #[derive(Default)]
 struct Found {
     plain: Places,
-    /// The queue group it is for; one that is there at several filters is one group.
+    /// The target queue group, merged across all matching filters.
     queue: Option<QueueInterest>,
     taps: Vec<Arc<dyn Tap>>,
 }
@@ -232,7 +232,7 @@ impl Found {
         }
     }
 
-    /// Workers with subscriptions, or one with a member of the queue group.
+    /// Returns the workers with plain subscriptions, or one worker with a member of the queue group.
     fn places(&self) -> Places {
         match &self.queue {
             Some(queue) => pick_worker(queue).map_or(0, |worker| 1 << worker),

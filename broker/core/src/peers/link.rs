@@ -1,4 +1,4 @@
-//! A peer as its link sees it: what is to be sent to it, and what it wants.
+//! The interface through which a link exchanges messages and interest with one peer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,10 +12,10 @@ use crate::interest::{Change, Places};
 use crate::message::{Batch, Origin};
 use crate::node::Node;
 
-/// Another node, from [`Node::add_peer`] on. Dropped, it is a peer no more, and nothing is left of what it wanted.
+/// A handle to a peer, from [`Node::add_peer`]. Dropping it removes the peer and all its interest.
 ///
-/// One task takes what is to be sent ([`Peer::poll_take`]), and one at a time hands in what arrives
-/// ([`Peer::arrival`]).
+/// One task drains the outgoing queue ([`Peer::poll_take`]), and one task at a time submits incoming messages
+/// ([`Peer::inbound_batch`]).
 pub struct Peer {
     pub(super) node: Arc<Node>,
     pub(super) place: usize,
@@ -27,7 +27,7 @@ impl Peer {
         Self { node, place, id }
     }
 
-    /// Its node id.
+    /// Returns the peer's node ID.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -36,9 +36,8 @@ impl Peer {
         self.node.peers.seat(self.place)
     }
 
-    /// From now on what is for it waits in its queue. The link is to tell the whole interest ([`Peer::visit_own`]) before it
-    /// takes anything: what changes meanwhile waits in the queue. Opened again, what waits stays, unless changes of
-    /// interest were lost.
+    /// Starts queueing for the peer. The link must send the full interest ([`Peer::visit_own`]) before it drains the queue,
+    /// which collects the changes made meanwhile. Reopening keeps the queue, unless interest changes were dropped.
     pub fn open(&self) {
         if self.is_lost() {
             self.close();
@@ -48,20 +47,19 @@ impl Peer {
         self.node.peers.links_opened.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Nothing is queued for it any more; what was is dropped.
+    /// Stops queueing for the peer, and drops the queue's contents.
     pub fn close(&self) {
         let bit: Places = 1 << self.place;
         self.node.peers.up.fetch_and(!bit, Ordering::AcqRel);
         self.seat().clear(self.place);
     }
 
-    /// So many changes of interest had no room that it must be opened anew, with the whole interest.
+    /// Whether interest changes were dropped, so that the link must reopen and resend the full interest.
     pub fn is_lost(&self) -> bool {
         self.seat().is_lost()
     }
 
-    /// Visits all that this node wants. One account's filters of one shard are held in memory as they were; those who
-    /// subscribe meanwhile do not wait.
+    /// Visits all of this node's interest. It works on a snapshot of one shard at a time, so subscribers are not blocked.
     pub fn visit_own(&self, visit: &mut dyn FnMut(&Wanted<'_>)) {
         for account in self.node.accounts.all_settled().iter() {
             account.interest.visit_own(&mut |change: Change<'_>| {
@@ -75,31 +73,31 @@ impl Peer {
         }
     }
 
-    /// Takes the next that waits for it, which is none, one or several messages; or wakes the task when there is one.
+    /// Polls for the next queued item, and passes its zero or more messages to `take`.
     pub fn poll_take(&self, cx: &mut Context<'_>, take: &mut dyn FnMut(&PeerMessage<'_>)) -> Poll<()> {
         self.seat().queue.poll_recv(cx).map(|item| self.hand(&item, take))
     }
 
-    /// The same without waiting; false: nothing waits.
+    /// Like [`poll_take`](Self::poll_take), but returns false if the queue is empty.
     pub fn take(&self, take: &mut dyn FnMut(&PeerMessage<'_>)) -> bool {
         let item = self.seat().queue.try_recv();
         item.inspect(|item| self.hand(item, take)).is_some()
     }
 
-    /// Begins to take in what arrived from it.
+    /// Starts a batch of messages received from the peer.
     pub fn arrival(&self) -> Arrival<'_> {
         Arrival::new(self)
     }
 
-    /// Forgets all that it wants.
+    /// Removes all of the peer's interest.
     pub fn forget_wanted(&self) {
         self.retain_wanted(&|_| false);
     }
 
-    /// Forgets what it wants, except what is to be kept. Counts are not looked at.
+    /// Removes the peer's interest, except the entries that `keep` accepts. Their counts are not meaningful.
     pub fn retain_wanted(&self, keep: &dyn Fn(&Wanted<'_>) -> bool) {
         if self.traffic().wanted == 0 {
-            // The search would be through all filters of this node.
+            // Avoid scanning all filters of this node.
             return;
         }
         for account in self.node.accounts.all_settled().iter() {

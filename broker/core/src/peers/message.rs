@@ -1,23 +1,23 @@
-//! What nodes tell each other, as the core hands it out and takes it in. How it becomes bytes is another crate's matter.
+//! Messages between nodes, as the core produces and consumes them. Another crate encodes them.
 
 use crate::message::Run;
 use crate::tap::Source;
 
-/// One thing that a node tells a peer. They are to arrive in the order in which they were taken.
+/// A message from one node to a peer. Messages must arrive in the order in which they were dequeued.
 #[derive(Clone, Copy)]
 pub enum PeerMessage<'a> {
-    /// What the sender wants from now on.
+    /// An update of the sender's interest.
     Wanted(Wanted<'a>),
-    /// Messages that it has for the receiver's subscriptions.
+    /// Messages for the receiver's subscriptions.
     Run(PeerRun<'a>),
-    /// Messages for whoever takes those of a channel at the receiver, see [`Forwarded`].
+    /// Messages for the receiver's handler of a channel; see [`ForwardReceiver`].
     Forward {
         channel: u8,
         account: &'a str,
         origin: Option<PeerOrigin>,
         run: Run<'a>,
     },
-    /// A message with a reply subject found nobody: to be told to its publisher, a connection of the receiver.
+    /// A request from one of the receiver's connections had no subscribers.
     Nobody {
         origin: PeerOrigin,
         subject: &'a [u8],
@@ -25,14 +25,14 @@ pub enum PeerMessage<'a> {
     },
 }
 
-/// What a node as a whole wants at one filter.
+/// A node's aggregate interest in one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted<'a> {
     pub account: &'a str,
     pub filter: &'a [u8],
-    /// A queue group; `None`: plain subscriptions.
+    /// The queue group, or `None` for plain subscriptions.
     pub queue: Option<&'a [u8]>,
-    /// Members of the queue group; 1 where there are plain subscriptions. 0: not wanted any more.
+    /// The group's member count, or 1 for plain subscriptions. 0 withdraws the interest.
     pub count: u32,
 }
 
@@ -40,34 +40,34 @@ pub struct Wanted<'a> {
 #[derive(Clone, Copy)]
 pub struct PeerRun<'a> {
     pub account: &'a str,
-    /// What decides where it goes, if that is not the subject.
+    /// The subject used for matching, if it is not the run's.
     pub route: Option<&'a [u8]>,
-    /// The queue group it is for, one member of it; `None`: plain subscriptions.
+    /// The queue group of which one member gets the run, or `None` for plain subscriptions.
     pub queue: Option<&'a [u8]>,
-    /// Nobody else gets it: if nobody there takes it, the publisher is to be told.
+    /// The run has no other recipient, so the publisher gets "no responders" if it is not delivered.
     pub sole: bool,
-    /// Shared taps take it as well.
+    /// Shared taps get the run too.
     pub tapped: bool,
-    /// Who published it; `None`: the broker itself.
+    /// The publisher, or `None` for the broker's own messages.
     pub origin: Option<PeerOrigin>,
     pub run: Run<'a>,
 }
 
-/// A connection of the node that sends, or in [`PeerMessage::Nobody`] of the one that receives.
+/// A connection of the sending node, or in [`PeerMessage::NoResponders`] of the receiving one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerOrigin {
     pub worker: u32,
     pub conn: u64,
 }
 
-/// Takes what peers forward ([`Node::forward`](crate::Node::forward)), in their order.
+/// Receives the runs that peers forward ([`Node::forward`](crate::Node::forward)), in order.
 pub trait Forwarded: Send + Sync + 'static {
-    /// `source.node` is the peer, the account is this node's. Called on the thread that receives from that peer: it must
-    /// not block.
+    /// `source.node` is the peer, and `source.account` a local account ID. Runs on the thread that receives from that peer, and
+    /// must not block.
     fn take(&self, source: Source, channel: u8, run: &Run<'_>);
 }
 
-/// Why a run was not forwarded. Nothing of it has been sent.
+/// The reason why a run was not forwarded. None of it was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     #[error("the node is not connected")]
@@ -76,7 +76,6 @@ pub enum ForwardError {
     Full,
 }
 
-/// Why a peer was not added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     #[error("peer limit reached ({})", crate::MAX_PEERS)]
@@ -85,17 +84,17 @@ pub enum PeerError {
     Known,
 }
 
-/// Messages and bytes to and from a peer since it was added; bytes are headers and payload.
+/// Traffic to and from a peer since it was added. Bytes include headers and payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerTraffic {
     pub in_msgs: u64,
     pub in_bytes: u64,
     pub out_msgs: u64,
     pub out_bytes: u64,
-    /// Messages for the peer that were dropped: more waited than may, or it was not connected.
+    /// Messages dropped because the peer's queue was full or its link closed.
     pub dropped_msgs: u64,
-    /// Entries of interest that it has told of: filters, and queue groups of filters.
+    /// Interest entries that the peer has announced: one per filter and queue group.
     pub wanted: u64,
-    /// Bytes that wait to be taken by its link, about.
+    /// Approximate size of the peer's queue.
     pub pending_bytes: u64,
 }

@@ -1,9 +1,9 @@
-//! Peers: other nodes of the cluster, each one more place that messages go to.
+//! Peers: the other nodes of the cluster, as routing destinations.
 //!
-//! What a peer wants stands in the node-wide interest with the peer's bit, beside the bits of workers. Batches, changes of
-//! this node's own interest and forwarded runs for it go through one queue, in order; its link ([`Peer`]) takes them out.
-//! A queue holds *that* interest in a filter changed: what it has become is looked up when the link takes it, so that the
-//! last word is right however many there were.
+//! A peer's interest is one more bit in the node-wide interest, beside those of workers. Batches, changes to this node's
+//! interest and forwarded runs for it share one ordered queue, which its link ([`Peer`]) drains. The queue records only that a
+//! filter's interest changed. The link reads the current value when it dequeues the change, so the last update sent is always
+//! correct.
 
 mod arrival;
 mod link;
@@ -28,15 +28,15 @@ use crate::message::{Address, Batch, Origin, Run};
 use crate::node::Node;
 use crate::tap::Source;
 
-/// All places for peers, taken and free.
+/// All peer slots, used and free.
 #[derive(Default)]
 pub(crate) struct Peers {
     seats: [Seat; MAX_PEERS],
-    /// Places whose queue is being filled.
+    /// Bit set of the peers whose link is open.
     up: AtomicU64,
     links_opened: AtomicU64,
     queue_bytes: usize,
-    /// Where the search for a free place begins: one that was given back is not used again at once.
+    /// The slot at which the next search starts, so that a freed slot is not reused at once.
     next: Mutex<usize>,
     forwarded: OnceLock<Arc<dyn Forwarded>>,
 }
@@ -49,7 +49,7 @@ impl Peers {
         }
     }
 
-    /// A place for a peer.
+    /// Allocates a slot for a peer, and returns its destination index.
     fn take_place(&self, id: u64) -> Result<usize, PeerError> {
         let mut next = self.next.lock();
         if self.place_of(id).is_some() {
@@ -69,7 +69,7 @@ impl Peers {
         Some(MAX_WORKERS + index)
     }
 
-    /// The node at this place; 0: none any more.
+    /// Returns the node ID of a destination, or 0 if its slot is free.
     pub(crate) fn id_of(&self, place: usize) -> u64 {
         self.seat(place).id()
     }
@@ -82,7 +82,7 @@ impl Peers {
         self.up.load(Ordering::Relaxed) & (1 << place) != 0
     }
 
-    /// More waits for the peer than its bound, and its link is at work.
+    /// Whether the peer's queue is over its limit while its link is still draining it.
     pub(crate) fn is_full(&self, place: usize) -> bool {
         self.is_up(place) && self.seat(place).is_full(self.queue_bytes)
     }
@@ -91,7 +91,7 @@ impl Peers {
         places::each(self.up.load(Ordering::Relaxed)).any(|place| self.is_full(place))
     }
 
-    /// Hands a batch to a peer, or drops and counts what is for it; says whether its publishers are to be held back.
+    /// Queues a batch for a peer, or drops and counts its messages. Returns whether publishers should be stalled.
     #[inline(never)]
     pub(crate) fn send(&self, place: usize, batch: &Arc<Batch>, bytes: usize) -> bool {
         let seat = self.seat(place);
@@ -103,7 +103,7 @@ impl Peers {
         seat.is_full(self.queue_bytes)
     }
 
-    /// Tells all peers that what this node wants at a filter may have changed, after the change.
+    /// Notifies all peers that this node's interest in a filter may have changed. Call it after the change.
     #[inline]
     pub(crate) fn tell(&self, account: AccountId, filter: &[u8], queue: Option<(&[u8], &Arc<Members>)>) {
         let up = self.up.load(Ordering::Relaxed);
@@ -141,7 +141,7 @@ impl Peers {
         }
     }
 
-    /// Has a peer tell its connection that nobody was there.
+    /// Sends a peer a "no responders" notice for one of its connections.
     pub(crate) fn tell_nobody(&self, place: usize, origin: Origin, subject: &[u8], reply: &[u8]) {
         let seat = self.seat(place);
         if self.is_up(place) && seat.has_room(2 * self.queue_bytes) {
@@ -157,32 +157,32 @@ impl Peers {
     }
 }
 
-/// At so many times a queue's bound, with messages dropped at twice the bound, changes of interest are given up: the link
-/// then tells everything anew.
+/// Multiple of the queue limit at which interest changes are dropped too, after which the link resends all interest. Messages
+/// are dropped from twice the limit.
 const LOST_AT: usize = 3;
 
 impl Node {
-    /// Makes another node a peer. It wants nothing, and nothing is sent to it, before [`Peer::open`].
+    /// Adds another node as a peer. It has no interest, and nothing is queued for it, until [`Peer::open`].
     ///
     /// # Errors
-    /// There is no place left, or it is a peer already.
+    /// All slots are in use, or the node is already a peer.
     pub fn add_peer(self: &Arc<Self>, id: u64) -> Result<Peer, PeerError> {
         let place = self.peers.take_place(id)?;
         Ok(Peer::new(Arc::clone(self), place, id))
     }
 
-    /// Who takes what peers forward: once, before the first peer.
+    /// Registers the receiver of runs that peers forward. Call it once, before adding any peer.
     pub fn set_forwarded(&self, receiver: Arc<dyn Forwarded>) {
         if self.peers.forwarded.set(receiver).is_err() {
             tracing::error!("a receiver for forwarded messages is already registered");
         }
     }
 
-    /// Hands a run to whoever takes those of a channel at another node, behind all that this thread has sent to that node
-    /// before: interest, injections and runs.
+    /// Sends a run to another node's receiver for `channel`, ordered after all interest changes, injections and runs that this
+    /// thread has sent to that node.
     ///
     /// # Errors
-    /// Nothing was sent: the node is not connected, or more waits for it than its bound.
+    /// The node is not connected, or its queue is over the limit. Nothing was sent.
     pub fn forward(&self, to: u64, channel: u8, source: Source, run: &Run<'_>) -> Result<(), ForwardError> {
         let place = self.peers.place_of(to).ok_or(ForwardError::NotConnected)?;
         if !self.peers.is_up(place) {
@@ -215,17 +215,17 @@ impl Node {
         Ok(())
     }
 
-    /// Peers whose links are up.
+    /// Returns the number of peers with an open link.
     pub fn connected_peers(&self) -> usize {
         self.peers.up.load(Ordering::Relaxed).count_ones() as usize
     }
 
-    /// How often a link to a peer was opened. Messages may have been lost before each time.
+    /// Returns the number of times that any link was opened. Messages may have been lost before each.
     pub fn links_opened(&self) -> u64 {
         self.peers.links_opened.load(Ordering::Relaxed)
     }
 
-    /// The node is a peer, and its link is up.
+    /// Whether the node is a peer with an open link.
     pub fn is_connected(&self, id: u64) -> bool {
         self.peers
             .place_of(id)

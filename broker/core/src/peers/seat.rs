@@ -1,4 +1,4 @@
-//! One place for a peer: its queue, and what is counted.
+//! A peer slot: its outgoing queue and counters.
 
 use std::sync::Arc;
 use std::sync::LazyLock;
@@ -11,22 +11,22 @@ use crate::inbox::Inbox;
 use crate::interest::Members;
 use crate::message::{Batch, Origin};
 
-/// What waits for a peer.
+/// An item in a peer's queue.
 pub(super) enum Item {
     Batch(Arc<Batch>),
     Changed(Arc<Changed>),
-    /// One run for those who take the runs of a channel.
+    /// One forwarded run, with its channel.
     Forward(u8, Box<Batch>),
     Nobody {
         origin: Origin,
         subject: Box<[u8]>,
         reply: Box<[u8]>,
     },
-    /// Wakes the link: [`Seat::is_lost`].
+    /// Wakes the link so that it checks [`PeerSlot::needs_resync`].
     Lost,
 }
 
-/// What this node wants at a filter may have changed.
+/// A notice that this node's interest in a filter may have changed.
 pub(super) struct Changed {
     pub(super) account: AccountId,
     pub(super) filter: Box<[u8]>,
@@ -39,7 +39,7 @@ impl Changed {
         size_of::<Self>() + self.filter.len() + queue
     }
 
-    /// From here on a change of the queue group is one more to tell the peer of.
+    /// Marks the notice as dequeued, so that the queue group's next change creates a new one.
     pub(super) fn is_telling(&self, place: usize) {
         if let Some((_, members)) = &self.queue {
             members.is_telling(1 << place);
@@ -59,7 +59,7 @@ impl Item {
     }
 }
 
-/// How long nothing was taken from a full queue before nobody waits for its peer any more.
+/// Publishers stop waiting for a full queue once its link has taken nothing for this long.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -70,12 +70,12 @@ fn now_ms() -> u64 {
 
 #[derive(Default)]
 pub(crate) struct Seat {
-    /// The peer's node id; 0: the place is free.
+    /// The peer's node ID, or 0 if the slot is free.
     id: AtomicU64,
     pub(super) queue: Inbox<Item>,
-    /// Changes of interest had no room: the peer knows what was, not what is.
+    /// Interest changes were dropped, so the peer's view of this node is stale.
     lost: AtomicBool,
-    /// When the queue last became one that is being emptied.
+    /// Time at which an item was last dequeued, or the queue was last empty.
     taken_at_ms: AtomicU64,
     in_msgs: AtomicU64,
     in_bytes: AtomicU64,
@@ -90,7 +90,7 @@ impl Seat {
         self.id.load(Ordering::Acquire)
     }
 
-    /// Gives the place to a peer.
+    /// Assigns the slot to a peer, and resets its counters.
     pub(super) fn take(&self, id: u64) {
         for counter in [
             &self.in_msgs,
@@ -105,17 +105,17 @@ impl Seat {
         self.id.store(id, Ordering::Release);
     }
 
-    /// The place is free.
+    /// Frees the slot.
     pub(super) fn give_back(&self) {
         self.id.store(0, Ordering::Release);
     }
 
-    /// Less than so many bytes wait, and no change of interest was lost.
+    /// Whether at most `bytes` are queued, and no resync is pending.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.queue.waiting_bytes() <= bytes && !self.lost.load(Ordering::Relaxed)
     }
 
-    /// More than so many bytes wait, and some were taken lately.
+    /// Whether more than `bytes` are queued, and the link has made progress recently.
     pub(super) fn is_full(&self, bytes: usize) -> bool {
         self.queue.waiting_bytes() > bytes
             && now_ms() <= self.taken_at_ms.load(Ordering::Relaxed) + PATIENCE.as_millis() as u64
@@ -128,12 +128,12 @@ impl Seat {
         self.queue.send(item, bytes);
     }
 
-    /// The queue is being emptied.
+    /// Records progress in draining the queue.
     pub(super) fn touch(&self) {
         self.taken_at_ms.store(now_ms(), Ordering::Relaxed);
     }
 
-    /// A change of interest has no room.
+    /// Drops an interest change for lack of space, and requests a resync.
     pub(super) fn lose(&self, changed: &Changed, place: usize) {
         changed.is_telling(place);
         if !self.lost.swap(true, Ordering::Relaxed) {
@@ -149,7 +149,7 @@ impl Seat {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Drops all that waits.
+    /// Drops all queued items.
     pub(super) fn clear(&self, place: usize) {
         while let Some(item) = self.queue.try_recv() {
             match item {

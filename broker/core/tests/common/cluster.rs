@@ -1,4 +1,4 @@
-//! Several nodes in one process, whose links are moved by hand.
+//! Several nodes in one process, whose links the test drives manually.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::on_worker;
 
-/// What a connection got and was told.
+/// The bytes that a connection received, and its number of "no responders" notices.
 #[derive(Clone, Default)]
 struct Seen(Arc<Mutex<(Vec<u8>, usize)>>);
 
@@ -35,7 +35,7 @@ impl ConnIo for Seen {
     }
 }
 
-/// A connection, from the test's thread.
+/// The test thread's handle to a connection.
 pub struct Client {
     node: usize,
     worker: usize,
@@ -49,7 +49,7 @@ struct Member {
     threads: Vec<std::thread::JoinHandle<()>>,
 }
 
-/// Nodes 1, 2, ... (at indexes 0, 1, ...), each linked with each.
+/// Fully linked nodes with IDs 1, 2, ... at indexes 0, 1, ...
 pub struct Group {
     members: Vec<Member>,
     peers: RefCell<HashMap<(usize, usize), Rc<Peer>>>,
@@ -103,7 +103,7 @@ impl Group {
         self.peer(from, to).traffic()
     }
 
-    /// The link is up, both ways.
+    /// Opens the link between two nodes in both directions.
     pub fn join(&self, one: usize, other: usize) {
         self.open(one, other);
         self.open(other, one);
@@ -118,7 +118,7 @@ impl Group {
         arrival.finish(());
     }
 
-    /// The link is down, both ways.
+    /// Closes the link between two nodes in both directions.
     pub fn cut(&self, one: usize, other: usize) {
         for peer in [self.peer(one, other), self.peer(other, one)] {
             peer.close();
@@ -126,7 +126,7 @@ impl Group {
         }
     }
 
-    /// Moves what waits in all links until nothing does and all workers are done.
+    /// Delivers queued items on all links, until all queues are empty and all workers idle.
     pub fn settle(&self) {
         loop {
             self.fence();
@@ -141,7 +141,7 @@ impl Group {
         }
     }
 
-    /// Moves what waits from one node to another.
+    /// Delivers the items queued from one node to another. Returns whether there were any.
     pub fn carry(&self, from: usize, to: usize) -> bool {
         let (sender, receiver) = (self.peer(from, to), self.peer(to, from));
         if sender.is_lost() {
@@ -158,7 +158,7 @@ impl Group {
     }
 
     fn fence(&self) {
-        // Twice: the first may hand over to another worker.
+        // Twice, because the first round may pass batches to another worker.
         for _ in 0..2 {
             for member in &self.members {
                 for worker in 0..member.node.worker_count() {
@@ -168,7 +168,7 @@ impl Group {
         }
     }
 
-    /// What waits from one node to another, in words.
+    /// Dequeues the messages from one node to another, and describes each as text.
     pub fn take(&self, from: usize, to: usize) -> Vec<String> {
         self.fence();
         let mut words = Vec::new();
@@ -202,7 +202,7 @@ impl Group {
         }
     }
 
-    /// A connection with one subscription.
+    /// Creates a connection with one subscription.
     pub fn subscribe(&self, node: usize, worker: usize, filter: &str, queue: Option<&str>) -> Client {
         let client = self.connect(node, worker);
         self.subscribe_more(&client, filter, queue);
@@ -218,7 +218,7 @@ impl Group {
         });
     }
 
-    /// All subscriptions of a client end after so many messages.
+    /// Makes all of a client's subscriptions end after `max` messages.
     pub fn limit(&self, client: &Client, max: u64) {
         self.with(client, move |_, conn| {
             conn.all_subscriptions()
@@ -236,7 +236,7 @@ impl Group {
         });
     }
 
-    /// The same, as soon as its worker comes to it.
+    /// Queues the removal of a client's subscriptions on its worker, without waiting.
     pub fn close_soon(&self, client: &Client) {
         let id = client.id;
         self.node(client.node).call(client.worker, move |worker| {
@@ -263,14 +263,14 @@ impl Group {
         self.with(client, |worker, conn| worker.is_stalled(conn))
     }
 
-    /// A stall ends by itself.
+    /// Waits until the client's stall times out.
     pub fn wait_while_stalled(&self, client: &Client) {
         while self.is_stalled(client) {
             std::thread::yield_now();
         }
     }
 
-    /// Keeps a worker busy until what is returned is dropped.
+    /// Blocks a worker until the returned sender is dropped.
     pub fn hold(&self, node: usize, worker: usize) -> mpsc::SyncSender<()> {
         let (sender, receiver) = mpsc::sync_channel::<()>(0);
         self.node(node).call(worker, move |_| {
@@ -291,17 +291,17 @@ impl Group {
         })
     }
 
-    /// What a client got so far.
+    /// Returns the bytes that a client has received.
     pub fn received(&self, client: &Client) -> Vec<u8> {
         client.seen.0.lock().0.clone()
     }
 
-    /// How often it was told that nobody was there.
+    /// Returns the number of "no responders" notices that a client has received.
     pub fn told(&self, client: &Client) -> usize {
         client.seen.0.lock().1
     }
 
-    /// Messages delivered to all connections of a node.
+    /// Counts the messages delivered to all connections of a node.
     pub fn delivered(&self, node: usize) -> u64 {
         let workers = 0..self.node(node).worker_count();
         let of = |worker: &Rc<Worker>| {
@@ -326,7 +326,7 @@ impl Drop for Group {
     }
 }
 
-/// Subject, reply and body of the messages of a run.
+/// Formats the subject, reply subject and body of each message in a run.
 pub fn said(run: &Run<'_>) -> String {
     let entries = run.entries.iter().map(|entry| {
         [run.subject, run.reply(entry), run.body(entry)]

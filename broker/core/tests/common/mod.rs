@@ -1,4 +1,4 @@
-//! What tests of the core need: connections without sockets, and code on a worker's thread.
+//! Test helpers: connections without sockets, and running code on a worker's thread.
 #![allow(dead_code, clippy::unwrap_used)]
 
 pub mod cluster;
@@ -8,7 +8,7 @@ use std::sync::mpsc;
 
 use mainstem_core::{BufferPool, Conn, ConnIo, Cut, Encoder, Entry, Node, Outbound, Run, Worker};
 
-/// Writes bodies and nothing else.
+/// An encoder that writes only message bodies.
 struct Plain;
 
 static PLAIN: Plain = Plain;
@@ -29,12 +29,11 @@ impl Encoder for Plain {
     }
 }
 
-/// An encoder that writes bodies and nothing else.
 pub fn plain() -> &'static dyn Encoder {
     &PLAIN
 }
 
-/// A socket that takes everything.
+/// A socket that accepts and discards everything.
 pub struct Sink;
 
 impl ConnIo for Sink {
@@ -49,12 +48,12 @@ impl ConnIo for Sink {
     fn no_responders(&self, _subject: &[u8], _reply: &[u8]) {}
 }
 
-/// A connection of the global account whose socket takes everything.
+/// Adds a connection to the global account that discards its output.
 pub fn connect(worker: &Rc<Worker>) -> Rc<Conn> {
     connect_to(worker, Box::new(Sink))
 }
 
-/// A connection of the global account with this socket.
+/// Adds a connection to the global account with the given socket.
 pub fn connect_to(worker: &Rc<Worker>, io: Box<dyn ConnIo>) -> Rc<Conn> {
     let node = worker.node();
     let conn = Conn::new(node.next_conn_id(), node.accounts.global().id, &PLAIN, io);

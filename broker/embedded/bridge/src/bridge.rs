@@ -1,4 +1,4 @@
-//! One bridge: when it connects, when it tries again, and which node does.
+//! One bridge's lifecycle: connecting, retrying with backoff, and running only on the responsible node.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -22,46 +22,46 @@ use crate::subscribe::Subscriptions;
 use crate::topics::Topics;
 use crate::via::Via;
 
-/// The first and the longest pause between two attempts.
+/// Initial and maximum delay between connection attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// A connection that ends sooner does not reset the backoff.
 const SOUND: Duration = Duration::from_secs(10);
-/// Time between two looks at which node is to run the bridge.
+/// Interval between checks of which node should run the bridge.
 const LOOK: Duration = Duration::from_millis(250);
 
 pub(crate) struct Bridge {
     pub(crate) front: Arc<Front>,
     pub(crate) config: BridgeConfig,
     pub(crate) topics: Topics,
-    /// Its client id here, the same on all nodes.
+    /// The client ID on the local broker, the same on all nodes.
     pub(crate) home_id: String,
-    /// The same at the peer.
+    /// The client ID at the peer.
     pub(crate) peer_id: String,
-    /// Stands for the cluster where nothing is stored.
+    /// Random ID of this process, which replaces the cluster's ID in loop detection when streams are disabled.
     pub(crate) start: u64,
     pub(crate) status: Arc<Status>,
 }
 
-/// What is known of the peer's session while the process lives.
+/// In-memory knowledge of the peer and its session, kept across reconnects.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) ledger: Ledger,
     pub(crate) snapshot_failures: SnapshotFailures,
     pub(crate) negotiation: Negotiation,
-    /// Outward and inward.
+    /// For the outbound and the inbound flow.
     pub(crate) suspects: (Suspects, Suspects),
-    /// A CONNACK had no session, and this broker has not been told yet.
+    /// The peer's CONNACK reported no session, and the local session has not been adjusted yet.
     pub(crate) is_session_lost: bool,
     /// When the last attempt succeeded, if it did.
     pub(crate) connected_at: Option<Instant>,
-    /// A message probably ended the last connection.
+    /// A message probably caused the last disconnect.
     pub(crate) has_suspect: bool,
 }
 
 impl Memory {
-    /// What still holds after the bridge's settings have changed.
+    /// Returns the parts of the state that remain valid after the bridge's settings have changed.
     pub(crate) fn reconfigured(self) -> Self {
         let mut memory = Self {
             is_session_lost: self.is_session_lost,
@@ -104,7 +104,7 @@ impl Bridge {
         self.front.keeper(&self.config.account).await == Keeper::Elsewhere
     }
 
-    /// Keeps the bridge up until it is to stop.
+    /// Runs the bridge, reconnecting as needed, until `stop` is set.
     pub(crate) async fn run(&self, mut memory: Memory, mut stop: watch::Receiver<bool>) -> Memory {
         let name = &self.config.name;
         let (mut failed_attempts, mut backoff, mut is_announced) = (0_u32, 0_u32, false);
@@ -119,7 +119,7 @@ impl Bridge {
                 return memory;
             };
             if matches!(error, BridgeError::Moved) || self.is_elsewhere().await {
-                // That node has taken the sessions over, on both sides.
+                // Another node has taken over both sessions.
                 (failed_attempts, backoff, is_announced) = (0, 0, false);
                 continue;
             }
@@ -170,7 +170,7 @@ impl Bridge {
         }
     }
 
-    /// Waits until the bridge is this node's, connects it, and serves it until it is stopped or fails.
+    /// Waits until this node is responsible for the bridge, then connects and relays until it is stopped or fails.
     async fn once(&self, memory: &mut Memory, stop: &mut watch::Receiver<bool>) -> Result<(), BridgeError> {
         let connecting = async {
             while let keeper @ (Keeper::Elsewhere | Keeper::Nobody) =
@@ -217,13 +217,13 @@ impl Bridge {
     }
 }
 
-/// Returns when the bridge is to stop.
+/// Waits for the stop signal.
 pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // An error means that whoever could say so is gone.
+    // An error means that the sender was dropped, which also stops the bridge.
     let _ = stop.wait_for(|is_over| *is_over).await;
 }
 
-/// Twice as long after each failure, and never the same for many bridges of one peer.
+/// Returns the retry delay: exponential backoff with jitter, so that the bridges of one peer do not reconnect in step.
 fn pause(failures: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(6);
     let longest = (PAUSE * (1 << doublings)).min(LONGEST_PAUSE);

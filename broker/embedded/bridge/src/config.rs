@@ -4,39 +4,40 @@ use std::path::PathBuf;
 
 use crate::error::BridgeError;
 
-/// Where a broker listens if nobody says so: without TLS, and with it.
+/// Default MQTT ports, without and with TLS.
 const PORTS: (u16, u16) = (1883, 8883);
 
-/// A connection to another broker, and what goes over it.
+/// Settings of a bridge: the connection to the peer, and the topics to forward.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BridgeConfig {
     pub name: String,
     /// `host` or `host:port`.
     pub address: String,
     pub version: Version,
-    /// Whose topics they are on this side.
+    /// The local account whose topics are bridged.
     pub account: String,
-    /// `None`: made of the server's name and the bridge's.
+    /// `None`: derived from the server's name and the bridge's name.
     pub client_id: Option<String>,
     pub user: Option<String>,
     pub password: Option<String>,
-    /// The password stands there; it is read with each connection.
+    /// File that contains the password; read on each connection attempt.
     pub password_file: Option<PathBuf>,
-    /// The same for a variable of the process.
+    /// Environment variable that contains the password.
     pub password_variable: Option<String>,
     pub tls: Option<TlsConfig>,
     pub clean_start: bool,
-    /// How long the peer keeps messages while the bridge is away.
+    /// How long the peer keeps the session while the bridge is offline.
     pub session_expiry_ms: u64,
     pub keep_alive_ms: u64,
-    /// Topic at the peer that has `1` while the bridge is connected, and else `0`.
+    /// Topic at the peer that holds `1` while the bridge is connected, and otherwise `0`.
     pub state_topic: Option<String>,
     pub will: Option<WillConfig>,
-    /// Unacknowledged messages to the peer; `None`: what it announces, or a safe default for MQTT 3.1.1.
+    /// Maximum number of unacknowledged messages to the peer; `None`: the peer's announced limit, or a safe default for MQTT
+    /// 3.1.1.
     pub max_inflight: Option<u16>,
-    /// Larger packets are not sent to the peer; `None`: what it announces.
+    /// Larger packets are not sent to the peer; `None`: the peer's announced limit.
     pub max_packet_bytes: Option<usize>,
-    /// The peer has retained messages, unless it turns out not to.
+    /// Assume that the peer supports retained messages, unless it turns out not to.
     pub remote_retain: bool,
     /// Identify as a bridge with MQTT 3.1.1, unless the peer refuses that.
     pub bridge_flag: bool,
@@ -44,37 +45,37 @@ pub struct BridgeConfig {
     pub snapshot_connection: bool,
     /// Do not rely on the peer to have kept the retained values that it acknowledged.
     pub resend_retained: bool,
-    /// Attempts in a row that may fail; `None`: any number.
+    /// Maximum number of consecutive failed connection attempts; `None`: no limit.
     pub max_attempts: Option<u32>,
     pub topics: Vec<TopicConfig>,
 }
 
-/// Topics that go over a bridge.
+/// A topic filter to bridge, with its mapping.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicConfig {
     pub filter: String,
     pub direction: Direction,
-    /// No message goes with a higher one.
+    /// Maximum QoS of forwarded messages.
     pub qos: u8,
-    /// What stands before the filter on this side.
+    /// Topic prefix on the local broker.
     pub local_prefix: String,
-    /// The same at the peer.
+    /// Topic prefix at the peer.
     pub remote_prefix: String,
-    /// Retained messages are retained on the other side as well.
+    /// Preserve the retain flag on forwarded messages.
     pub retain: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// `None`: the system's.
+    /// `None`: the system's CAs.
     pub ca_file: Option<PathBuf>,
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
-    /// Name that the peer's certificate has to have; `None`: the host of the address.
+    /// The name expected in the peer's certificate; `None`: the host of the address.
     pub server_name: Option<String>,
 }
 
-/// What the peer publishes when it loses the bridge.
+/// The will message, which the peer publishes when it loses the bridge's connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WillConfig {
     pub topic: String,
@@ -83,7 +84,7 @@ pub struct WillConfig {
     pub retain: bool,
 }
 
-/// What is spoken with the peer.
+/// The MQTT version used with the peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Version {
     V3_1_1,
@@ -91,12 +92,12 @@ pub enum Version {
     V5,
 }
 
-/// Which way messages go.
+/// The direction in which a topic is forwarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Direction {
-    /// From the peer to here.
+    /// From the peer to the local broker.
     In,
-    /// From here to the peer.
+    /// From the local broker to the peer.
     Out,
     #[default]
     Both,
@@ -163,7 +164,7 @@ impl BridgeConfig {
         !self.clean_start && (self.session_expiry_ms > 0 || self.version == Version::V3_1_1)
     }
 
-    /// Host, without the brackets of IPv6, and port.
+    /// Returns the peer's host, without IPv6 brackets, and port.
     pub fn host_and_port(&self) -> (&str, u16) {
         let usual = if self.tls.is_some() { PORTS.1 } else { PORTS.0 };
         let (host, port) = match self.address.rsplit_once(':') {
@@ -175,10 +176,10 @@ impl BridgeConfig {
         (host.trim_matches(['[', ']']), port)
     }
 
-    /// The password, from wherever it stands. Line ends around it are taken off.
+    /// Returns the password from whichever source is configured. Surrounding line endings are stripped from a file or variable.
     ///
     /// # Errors
-    /// It is not there, or empty.
+    /// The file or variable is missing or empty.
     pub fn secret(&self) -> Result<Option<String>, BridgeError> {
         let (text, place) = match (&self.password, &self.password_file, &self.password_variable) {
             (Some(password), _, _) => return Ok(Some(password.clone())),

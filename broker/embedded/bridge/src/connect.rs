@@ -1,7 +1,7 @@
-//! Both connections of a bridge, up to the point where messages can be relayed.
+//! Establishes both connections of a bridge, up to the point where messages can be relayed.
 //!
-//! The one inside comes first: it is let in only where the cluster can write down that it is there. So a node that is cut off from
-//! the others leaves the peer to the one that has taken over.
+//! The local connection comes first, and succeeds only if the cluster can record it. A partitioned node therefore never competes
+//! for the peer with the node that has taken over.
 
 use std::time::{Duration, Instant};
 
@@ -24,10 +24,10 @@ use crate::tls;
 use crate::topics::{Way, is_filter};
 use crate::wire::{Packet, Step, Welcome, code_name};
 
-/// How long each step may take.
+/// Timeout of each step.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 const INSIDE_KEEP_ALIVE_S: u16 = 60;
-/// Unacknowledged messages that each broker may send to the bridge.
+/// Maximum number of unacknowledged messages that each broker may send to the bridge.
 const WINDOW: u16 = 100;
 /// Mosquitto's default. With MQTT 3.1.1 it cannot announce it, and it acknowledges but discards QoS 2 messages beyond it.
 const V3_WINDOW: u16 = 20;
@@ -37,13 +37,13 @@ pub(crate) const PEER: &str = "the peer";
 
 type Early = Vec<(Packet, Instant)>;
 
-/// Both sides, ready for messages.
+/// Both connections, ready to relay.
 pub(crate) struct Links {
     pub(crate) home: Link,
     pub(crate) peer: Link,
     pub(crate) home_welcome: Welcome,
     pub(crate) peer_welcome: Welcome,
-    /// What this broker sent before both were ready.
+    /// Packets that the local broker sent before both connections were ready.
     pub(crate) early: Early,
     /// The peer's QoS 2 packet IDs that earlier connections left in the local session.
     pub(crate) leftover_ids: Vec<u16>,
@@ -164,7 +164,7 @@ async fn subscribe_home(
     Ok(())
 }
 
-/// The next response from this broker. Deliveries are kept for the relay, except those of QoS 0. Cancel safe.
+/// Returns the local broker's next response. Deliveries that arrive first are saved for the relay, except at QoS 0. Cancel safe.
 async fn response(home: &mut Link, early: &mut Early) -> Result<Packet> {
     home.outbox.send_all().await?;
     loop {
@@ -292,7 +292,8 @@ pub(crate) async fn connect_snapshot(bridge: &Bridge, is_clean: bool) -> Result<
     Ok((link, welcome))
 }
 
-/// It announces no packet size limit: the peer would silently discard larger messages, which the bridge sets aside.
+/// Builds the CONNECT options for the peer. They announce no maximum packet size: the peer would silently discard larger
+/// messages, whereas the bridge stores them as undeliverable.
 fn hello(bridge: &Bridge, window: u16, dialect: Dialect) -> Result<Hello> {
     let config = &bridge.config;
     let login = match (&config.user, config.secret()?) {

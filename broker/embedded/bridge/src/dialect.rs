@@ -3,7 +3,7 @@
 
 use crate::config::{BridgeConfig, Version};
 
-/// Unexplained refusals in a row before a dialect that has worked is doubted.
+/// Number of consecutive unexplained refusals after which a previously accepted dialect is renegotiated.
 const MAX_REFUSALS: usize = 8;
 
 /// The optional features that a CONNECT uses.
@@ -23,7 +23,7 @@ impl Dialect {
         }
     }
 
-    /// Without the feature that a CONNACK code refuses; `None` if it names none.
+    /// Returns the dialect without the feature that a CONNACK code refuses; `None` if the code names no such feature.
     pub(crate) fn without(self, code: u8) -> Option<Self> {
         let reduced = match code {
             0x01 | 0x84 => Self {
@@ -44,7 +44,7 @@ impl Dialect {
     }
 }
 
-/// What earlier attempts have shown.
+/// The results of earlier connection attempts.
 #[derive(Debug, Default)]
 pub(crate) struct Negotiation {
     pub(crate) accepted: Option<Dialect>,
@@ -59,7 +59,7 @@ impl Negotiation {
             Some(accepted) if self.refusals < MAX_REFUSALS => accepted,
             _ => {
                 let has_retained_will = config.last_will().is_some_and(|will| will.retain);
-                // The flag is given up last: without it the peer echoes messages.
+                // Drop the bridge flag last, because without it the peer echoes messages.
                 let (drops_retain, drops_flag) = match has_retained_will {
                     true => (self.refusals & 1 != 0, self.refusals & 2 != 0),
                     false => (false, self.refusals & 1 != 0),

@@ -1,4 +1,4 @@
-//! Why a bridge has no connection.
+//! Errors of a bridge's connections.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use crate::connect::PEER;
 
 pub(crate) type Result<T, E = BridgeError> = std::result::Result<T, E>;
 
-/// What ended a connection, or kept one from beginning.
+/// The reason why a connection failed or ended.
 #[derive(Debug, thiserror::Error)]
 pub enum BridgeError {
     #[error("cannot read {}: {source}", path.display())]
@@ -57,7 +57,7 @@ pub enum BridgeError {
 }
 
 impl BridgeError {
-    /// Whether this side may have closed the connection because of a packet that it received.
+    /// Whether the broker `by` may have closed the connection because of a packet that it received.
     pub(crate) fn may_be_refusal(&self, by: &str) -> bool {
         match self {
             Self::Ended { side, code, .. } if *side == by => match code {

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::bridge::Bridge;
 
-/// Subscribers get an event even if the store is unavailable.
+/// Time limit for storing the retained state, so that subscribers get the event even if the store is unavailable.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -1,11 +1,11 @@
 //! Bridges to other MQTT brokers.
 //!
-//! A bridge is a client of two brokers: of this one, by a connection inside the process, and of the peer. What one side publishes
-//! is published on the other under the same packet id, and acknowledged when that one has acknowledged it. So both brokers'
-//! sessions keep what is under way, and the bridge itself stores only which retained values both have.
+//! A bridge is a client of two brokers: the local one, over an in-process connection, and the peer. It republishes each message
+//! on the other side with the same packet ID, and acknowledges it only after the other side has. The two brokers' sessions
+//! therefore hold all in-flight messages, and the bridge itself stores only which retained values both sides have.
 //!
-//! This crate owns connections to peers, and which topics go over them. It must never know a disk, a stream, or another front than
-//! MQTT's.
+//! This crate owns the connections to peers and the topic mappings. It must not depend on disks, streams, or any frontend other
+//! than MQTT.
 
 mod bridge;
 pub mod config;
@@ -46,15 +46,15 @@ pub use crate::error::BridgeError;
 pub use crate::monitor::register;
 pub use crate::topics::is_filter;
 
-/// How long a bridge may take to part from its peer.
+/// Time limit for a bridge to disconnect from its peer.
 const PARTING: Duration = Duration::from_secs(3);
 
 /// All bridges of this node.
 pub struct Bridges {
     front: Arc<Front>,
-    /// The server's name, or the cluster's: peers see it.
+    /// Prefix of the default client IDs at peers: the server's or the cluster's name.
     name: String,
-    /// New with each start.
+    /// Random ID of this process.
     start: u64,
     running: Mutex<BTreeMap<String, Running>>,
 }
@@ -66,7 +66,7 @@ struct Running {
 }
 
 impl Running {
-    /// Ends the bridge; what is known of its peer is for whoever takes its place.
+    /// Stops the bridge, and returns its knowledge of the peer for a replacement bridge.
     async fn stop(mut self) -> Memory {
         self.stop.send_replace(true);
         match tokio::time::timeout(PARTING, &mut self.task).await {
@@ -80,7 +80,7 @@ impl Running {
 }
 
 impl Bridges {
-    /// None are there yet. `name` stands in their client ids.
+    /// Creates an empty set of bridges. `name` is the prefix of their client IDs.
     pub fn new(front: Arc<Front>, name: String) -> Arc<Self> {
         Arc::new(Self {
             front,
@@ -102,7 +102,7 @@ impl Bridges {
             .collect()
     }
 
-    /// Has these bridges, and no others. Those that stay as they are go on undisturbed, unless they were given up.
+    /// Reconciles the running bridges with `configs`. Unchanged bridges keep running, unless they have exhausted `max_attempts`.
     #[crate::boxed]
     pub async fn set(&self, configs: &[BridgeConfig]) {
         let is_kept = |running: &Running| {
@@ -143,7 +143,7 @@ impl Bridges {
         let usual_id = || format!("{}.{}", self.name, config.name);
         let peer_id = config.client_id.clone().unwrap_or_else(usual_id);
         let (status, memory) = match old {
-            // Another broker, or another session, knows nothing of the bridge.
+            // The old state does not apply to a different broker or session.
             Some((old, _)) if old.config.address != config.address || old.peer_id != peer_id => {
                 (Arc::clone(&old.status), Memory::default())
             }
@@ -167,7 +167,7 @@ impl Bridges {
         self.running().insert(config.name.clone(), running);
     }
 
-    /// Parts from all peers. What comes from now on waits for the next start, or for another node.
+    /// Disconnects from all peers. New messages stay queued until the next start, or until another node takes over.
     pub async fn stop(&self) {
         let all = std::mem::take(&mut *self.running());
         let stopping = all.into_values().map(Running::stop);
@@ -175,7 +175,7 @@ impl Bridges {
     }
 }
 
-/// Nothing waits any more for a bridge that is gone.
+/// Deletes a removed bridge's local session in the background, so that no more messages queue up for it.
 fn forget(bridge: Arc<Bridge>) {
     tokio::spawn(async move {
         if bridge.is_elsewhere().await {

@@ -1,4 +1,4 @@
-//! One side of a bridge: a socket, what has come by it, and what is to go.
+//! One side of a bridge: a socket with its read and write buffers.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ pub(crate) struct Link {
 }
 
 pub(crate) struct Inbox {
-    /// Whose words they are, for people.
+    /// The broker's name in error messages.
     side: &'static str,
     version: Version,
     from: ReadHalf<Box<dyn Socket>>,
@@ -65,7 +65,7 @@ impl Link {
         }
     }
 
-    /// Returns the value that [`Inbox::pongs`] has once this ping is answered.
+    /// Sends PINGREQ. Returns the value that [`Inbox::pongs`] will have once it is answered.
     pub(crate) fn ping(&mut self) -> u64 {
         self.outbox.pen.ping();
         self.last_ping = Instant::now();
@@ -85,7 +85,7 @@ impl Link {
         Ok(())
     }
 
-    /// Whether it has sent no ping for `limit`, or for as long as its keep-alive allows.
+    /// Whether no ping has been sent for `limit`, or for half the keep-alive interval.
     pub(crate) fn is_idle(&self, limit: Duration) -> bool {
         self.last_ping.elapsed() >= limit.min(self.keep_alive / 2)
     }
@@ -97,7 +97,7 @@ impl Link {
         self.outbox.send_all().await?;
         match self.inbox.next().await? {
             Packet::Welcome(welcome) => {
-                // The bridge checks a broker that does not check it.
+                // If the broker disables the keep-alive, still monitor it at the requested interval.
                 let seconds = welcome
                     .keep_alive_s
                     .filter(|seconds| *seconds > 0)
@@ -130,7 +130,7 @@ impl Inbox {
         Ok(())
     }
 
-    /// The next packet of those that have come whole.
+    /// Returns the next complete packet in the buffer, if any.
     pub(crate) fn take(&mut self) -> Result<Option<Packet>, BridgeError> {
         match read(self.version, &mut self.input) {
             Ok(Some(Packet::Bye(code, why))) => Err(BridgeError::Ended {
@@ -177,7 +177,7 @@ impl Outbox {
         !self.pen.out.is_empty() || !self.is_flushed
     }
 
-    /// Writes some of what is to go. Cancel safe.
+    /// Writes part of the pending output, or flushes it. Cancel safe.
     pub(crate) async fn send(&mut self) -> Result<(), BridgeError> {
         if self.pen.out.is_empty() {
             self.to.flush().await.map_err(|error| ended(self.side, &error))?;

@@ -1,4 +1,4 @@
-//! What monitoring shows of bridges.
+//! `/bridgez` and the bridges' metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,7 +33,7 @@ struct Bridgez {
     bridges: Vec<Seen>,
 }
 
-/// A bridge as it is now.
+/// A bridge's entry in `/bridgez`.
 #[derive(Serialize)]
 struct Seen {
     name: String,
@@ -45,7 +45,7 @@ struct Seen {
     since_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
-    /// Messages of QoS 1 and 2 that the peer has not acknowledged. Absent: this node can not count them now.
+    /// Number of QoS 1 and 2 messages that the peer has not acknowledged. Absent if this node cannot count them at present.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting: Option<u64>,
     #[serde(rename = "in")]

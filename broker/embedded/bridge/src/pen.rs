@@ -1,4 +1,4 @@
-//! Packets as they go, in the version of the other side. rumqttc writes them.
+//! Encodes outgoing packets in the MQTT version of the other side, using rumqttc.
 
 use bytes::{Bytes, BytesMut};
 use rumqttc::mqttbytes::{self as v3, v4};
@@ -8,13 +8,14 @@ use crate::config::{Version, WillConfig};
 use crate::topics::SHARE;
 use crate::wire::{Ack, MAX_PACKET_BYTES, Publish, Step, qos};
 
-/// Sets 3.1.1 apart as a bridge's: it gets none of its own messages back, and sees which ones are retained.
+/// Protocol level bit that marks an MQTT 3.1.1 client as a bridge. The broker then does not echo its messages, and preserves
+/// retain flags.
 const BRIDGE_BIT: u8 = 0x80;
-/// Brokers number their messages from 1, so these two rarely meet one in flight.
+/// Brokers assign packet IDs from 1 upwards, so these two rarely collide with an in-flight message.
 const SUBSCRIBE_ID: u16 = u16::MAX;
 const UNSUBSCRIBE_ID: u16 = u16::MAX - 1;
 
-/// What is said of a client when it connects.
+/// The fields of a CONNECT packet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hello {
     pub(crate) client_id: String,
@@ -24,11 +25,11 @@ pub(crate) struct Hello {
     pub(crate) keep_alive_s: u16,
     pub(crate) window: u16,
     pub(crate) will: Option<WillConfig>,
-    /// 3.1.1 with the mark of bridges, which not every broker knows.
+    /// With MQTT 3.1.1, set [`BRIDGE_BIT`], which not every broker supports.
     pub(crate) is_marked: bool,
 }
 
-/// What is to be sent to one side.
+/// Encodes packets into one side's output buffer.
 pub(crate) struct Pen {
     version: Version,
     pub(crate) out: BytesMut,
@@ -77,7 +78,7 @@ impl Pen {
                     login: login.map(|(username, password)| v4::Login { username, password }),
                 };
                 self.write_v3(&v4::Packet::Connect(connect));
-                // The version stands behind the protocol's name.
+                // The protocol level follows the protocol name.
                 let name = self.out[start..].windows(4).position(|part| part == b"MQTT");
                 if let (Some(name), true) = (name, hello.is_marked) {
                     self.out[start + name + 4] |= BRIDGE_BIT;
@@ -100,7 +101,7 @@ impl Pen {
         }
     }
 
-    /// A text with QoS 0.
+    /// Publishes `text` at QoS 0.
     pub(crate) fn announce(&mut self, topic: &str, text: &'static str, retain: bool) {
         let mut message = Publish::new(topic, QoS::AtMostOnce, Bytes::from_static(text.as_bytes()), None);
         message.retain = retain;
@@ -114,12 +115,13 @@ impl Pen {
             Step::Rel => 0x62,
             Step::Comp => 0x70,
         };
-        // All versions have the same bytes where there is nothing to say.
+        // Without a reason code, the encoding is the same in all versions.
         let [high, low] = id.to_be_bytes();
         self.out.extend_from_slice(&[first, 2, high, low]);
     }
 
-    /// Subscribes so that no own message comes back, and that retained ones can be told.
+    /// Subscribes with No Local and Retain As Published (MQTT 5), so that the bridge's own messages do not return and retain
+    /// flags are preserved.
     pub(crate) fn subscribe(
         &mut self,
         filters: &[(String, u8)],
@@ -131,7 +133,7 @@ impl Pen {
                 let filters = filters.iter().map(|(path, most)| v5::Filter {
                     path: path.clone(),
                     qos: qos(*most),
-                    // A protocol error on a shared subscription [MQTT-3.8.3-4].
+                    // No Local is a protocol error on a shared subscription [MQTT-3.8.3-4].
                     nolocal: !path.starts_with(SHARE),
                     preserve_retain: true,
                     retain_forward_rule: retained.clone(),

@@ -1,7 +1,7 @@
 //! Relays packets between the two connections of a bridge.
 //!
-//! Subscribing and reconciling retained values are sequential procedures. Whenever they wait, they do so with [`Relay::until`] or
-//! [`Relay::during`], which keep the packets moving.
+//! Subscribing and reconciling retained values are sequential procedures. They always wait through [`Relay::until`] or
+//! [`Relay::during`], which keep relaying packets in the meantime.
 
 use std::future::pending;
 use std::mem::take;
@@ -27,7 +27,7 @@ use crate::topics::Way;
 use crate::via::{Passed, Via};
 use crate::wire::{Packet, Step};
 
-/// How often keep-alives and the bridge's placement are checked.
+/// Interval between checks of the keep-alives, and of whether this node should still run the bridge.
 const TICK: Duration = Duration::from_secs(1);
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the snapshot connection may hold up outbound messages.
@@ -51,12 +51,12 @@ pub(crate) struct Relay<'a> {
     pub(crate) reader: Option<Reader>,
     pub(crate) outward: Flow,
     pub(crate) inward: Flow,
-    /// The peer's QoS 1 and 2 messages that were unacknowledged when it answered the ping.
+    /// Number of the peer's QoS 1 and 2 messages that were unacknowledged when it answered the ping `inflight_ping`.
     inflight: usize,
     inflight_ping: u64,
-    /// Some of its messages were ignored for lack of room. The peer resends those on the next connection.
+    /// Some of the peer's messages were ignored because the queue was full. The peer resends them on the next connection.
     has_overflowed: bool,
-    /// What this broker delivered while the peer was being connected.
+    /// Packets that the local broker delivered while the peer was being connected.
     early: Vec<(Packet, Instant)>,
     open_at: Option<Instant>,
     ticks: Interval,
@@ -114,7 +114,8 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Reports the bridge as connected and lets messages out. Until then, a close by the peer cannot be the fault of one.
+    /// Reports the bridge as connected and starts sending outbound messages. Until then, a close by the peer cannot be blamed on
+    /// a message.
     pub(crate) async fn open(&mut self) -> Result<()> {
         if !take(&mut self.outward.is_paused) {
             return Ok(());
@@ -166,7 +167,7 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Returns when the receiver of `way` has processed all that the bridge has taken for it so far.
+    /// Waits until the receiver in `direction` has processed all messages that the bridge has accepted for it so far.
     pub(crate) async fn flush(&mut self, way: Way) -> Result<()> {
         self.process().await?;
         let last = self.receiver(way).0.last_number;
@@ -175,7 +176,7 @@ impl<'a> Relay<'a> {
         self.round_trip(way).await
     }
 
-    /// Pings the receiver of `way`.
+    /// Pings the receiver in `direction`, and waits for the response.
     pub(crate) async fn round_trip(&mut self, way: Way) -> Result<()> {
         let ping = if way == Way::In {
             self.home.ping()
@@ -201,7 +202,7 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// A flow, and the pens of its sender and its receiver.
+    /// Returns a flow, with the writers to its sender and to its receiver.
     pub(crate) fn flow(&mut self, way: Way) -> (&mut Flow, &mut Pen, &mut Pen) {
         let (home, peer) = (&mut self.home.outbox.pen, &mut self.peer.outbox.pen);
         match way {
@@ -210,7 +211,8 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// A full store may only empty through the peer's acknowledgements, so the bridge has to read on.
+    /// Whether to keep reading from the peer although the inbound queue is full. A full local store may only drain through the
+    /// peer's acknowledgements.
     fn may_overflow(&self) -> bool {
         self.inward.is_stalled && self.bridge.config.keeps_session() && self.outward.outstanding() > 0
     }
@@ -339,7 +341,7 @@ impl<'a> Relay<'a> {
         Ok(())
     }
 
-    /// Handles a packet from the sender of `way`.
+    /// Handles a packet from the sender in `direction`.
     fn handle(&mut self, way: Way, packet: Packet, at: Instant) -> Result<()> {
         match packet {
             Packet::Publish(message) if way == Way::In => self.receive(Item::new(message, at)),
@@ -463,7 +465,7 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Keeps what the next connection needs, and disconnects in order unless a connection has failed.
+    /// Saves the state that the next connection needs, and disconnects gracefully unless a connection has failed.
     pub(crate) async fn close(mut self, error: Option<&BridgeError>) {
         let is_outward = error.is_some_and(|error| error.may_be_refusal(PEER));
         self.memory.has_suspect = (is_outward && self.outward.blame())
@@ -488,7 +490,7 @@ impl<'a> Relay<'a> {
         if let Some(reader) = self.reader.take() {
             reader.close().await;
         }
-        // Acknowledgements that still get through save duplicates.
+        // Each acknowledgement that still gets through avoids a duplicate.
         let sending = async { tokio::join!(self.peer.outbox.send_all(), self.home.outbox.send_all()) };
         let _ = timeout(DISCONNECT_TIMEOUT, sending).await;
     }

@@ -1,4 +1,4 @@
-//! How a bridge is, for monitoring.
+//! A bridge's state and counters, for monitoring.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
-/// Messages that went one way since the start.
+/// Message counters of one direction since startup.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     messages: AtomicU64,
@@ -30,7 +30,7 @@ impl Counts {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns whether it is the first.
+    /// Counts an undeliverable message. Returns whether it is the first.
     pub(crate) fn undeliverable(&self) -> bool {
         self.undeliverable.fetch_add(1, Ordering::Relaxed) == 0
     }
@@ -53,18 +53,18 @@ impl Counts {
     }
 }
 
-/// The same as numbers.
+/// A snapshot of [`Counts`].
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Messages {
-    /// Handed to the side that gets them.
+    /// Forwarded to the receiver.
     pub messages: u64,
-    /// Too long for that side, expired, or of QoS 0 while too much waited for it.
+    /// Dropped: too large for the receiver, expired, or QoS 0 while its send buffer was full.
     pub dropped: u64,
-    /// That side has answered that it does not take them.
+    /// Rejected by the receiver.
     pub refused: u64,
-    /// Set aside, for whatever reason.
+    /// Undeliverable, for any reason.
     pub undeliverable: u64,
-    /// That side is full, and messages wait at their sender.
+    /// The receiver is full, and messages wait at their sender.
     pub stalled: bool,
 }
 
@@ -78,15 +78,15 @@ pub(crate) struct RefusedFilter {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// The first connection is being made.
+    /// A connection attempt is in progress.
     #[default]
     Connecting,
     Connected,
-    /// The next attempt comes later.
+    /// Waiting to retry.
     Waiting,
     /// Another node runs the bridge, or is about to.
     Elsewhere,
-    /// Too many attempts have failed.
+    /// `max_attempts` has been reached.
     GivenUp,
 }
 
@@ -94,7 +94,7 @@ pub enum State {
 pub(crate) struct Now {
     pub(crate) state: State,
     pub(crate) since_ms: u64,
-    /// Why there is no connection.
+    /// The reason why the bridge is not connected.
     pub(crate) error: Option<String>,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Status {
     has_failed_to_save: AtomicBool,
     pub(crate) connections: AtomicU64,
     pub(crate) failures: AtomicU64,
-    /// From the peer to here, and from here to the peer.
+    /// Counters from the peer to the local broker, and in the opposite direction.
     pub(crate) inward: Arc<Counts>,
     pub(crate) outward: Arc<Counts>,
 }
@@ -115,7 +115,7 @@ impl Status {
         self.now.lock().clone()
     }
 
-    /// Notes how the bridge is. What was wrong before stays known until it is connected, or another node's.
+    /// Sets the state. The last error is kept until the bridge connects or moves to another node.
     pub(crate) fn set(&self, state: State) {
         self.change(state, |now| {
             if state == State::Elsewhere {
@@ -124,7 +124,7 @@ impl Status {
         });
     }
 
-    /// Returns whether it is this node's first connection.
+    /// Records a successful connection. Returns whether it is this node's first.
     pub(crate) fn connected(&self) -> bool {
         let earlier = self.connections.fetch_add(1, Ordering::Relaxed);
         self.change(State::Connected, |now| now.error = None);
@@ -139,7 +139,7 @@ impl Status {
         self.refusals().clear();
     }
 
-    /// Returns whether the filter was not refused before.
+    /// Records or clears a filter's refusal. Returns whether the filter was not refused before.
     pub(crate) fn set_refusal(&self, by: &'static str, filter: &str, reason: Option<String>) -> bool {
         let mut refusals = self.refusals();
         let earlier = refusals
@@ -157,7 +157,7 @@ impl Status {
         !self.has_failed_to_save.swap(true, Ordering::Relaxed)
     }
 
-    /// There is no connection. Returns whether the reason is news.
+    /// Records a connection failure. Returns whether the error differs from the previous one.
     pub(crate) fn failed(&self, state: State, error: &str) -> bool {
         self.change(state, |now| {
             let is_news = now.error.as_deref() != Some(error);

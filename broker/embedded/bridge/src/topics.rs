@@ -1,15 +1,15 @@
-//! Which topics go over a bridge, and what they are called on the other side.
+//! Topic mappings: which topics a bridge forwards, and their names on the other side.
 
 use crate::config::{Direction, TopicConfig};
 
 pub(crate) const SHARE: &str = "$share/";
 
-/// One of the two ways over a bridge.
+/// The direction of a message through the bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// From the peer to here.
+    /// From the peer to the local broker.
     In,
-    /// From here to the peer.
+    /// From the local broker to the peer.
     Out,
 }
 
@@ -23,7 +23,7 @@ impl Way {
 #[derive(Clone, Debug)]
 struct Rule {
     way: Way,
-    /// `$share/GROUP/`, or empty. It is part of the subscription, but of no topic.
+    /// `$share/GROUP/`, or empty. It is part of the subscription, but not of the topics.
     share: String,
     topic: TopicConfig,
 }
@@ -68,7 +68,7 @@ fn take_share(text: &mut String) -> Option<String> {
     Some(text.drain(..=SHARE.len() + group).collect())
 }
 
-/// All topics of a bridge. The first that matches a message counts.
+/// All mappings of a bridge. The first that matches a message applies.
 #[derive(Clone, Debug)]
 pub(crate) struct Topics(Vec<Rule>);
 
@@ -107,7 +107,7 @@ impl Topics {
         filters
     }
 
-    /// The remote topic that gets the retained value of a local one.
+    /// Returns the remote topic that receives a local topic's retained value.
     pub(crate) fn retained_target(&self, local: &str) -> Option<String> {
         let (target, rule) = self.find(Way::Out, local)?;
         rule.is_reconciled().then_some(target)
@@ -118,7 +118,7 @@ impl Topics {
         self.find(Way::Out, local).map_or(0, |(_, rule)| rule.topic.qos)
     }
 
-    /// The remote topic that a local one gets its retained value from, and the QoS.
+    /// Returns the remote topic from which a local topic gets its retained value, and the QoS.
     pub(crate) fn retained_source(&self, local: &str) -> Option<(String, u8)> {
         self.of(Way::In).find_map(|Rule { topic, .. }| {
             let source = format!(
@@ -131,7 +131,7 @@ impl Topics {
         })
     }
 
-    /// What has to be subscribed where messages come from, each filter once, with its QoS.
+    /// Returns the distinct filters to subscribe to at the sending broker, each with its highest QoS.
     pub(crate) fn filters(&self, way: Way) -> Vec<(String, u8)> {
         let mut filters: Vec<(String, u8)> = Vec::new();
         for rule in self.of(way) {
@@ -144,7 +144,7 @@ impl Topics {
         filters
     }
 
-    /// The topic of a message on the other side, and whether it may be retained there. `None`: it is not for there.
+    /// Maps a topic to the other side, and returns whether the message may be retained there. `None` if no mapping applies.
     pub(crate) fn carry(&self, way: Way, topic: &str) -> Option<(String, bool)> {
         self.find(way, topic)
             .map(|(carried, rule)| (carried, rule.topic.retain))
@@ -157,7 +157,7 @@ impl Topics {
         self.of(way).find_map(|found @ Rule { topic: rule, .. }| {
             let (from, to) = prefixes(rule, way);
             let rest = topic.strip_prefix(from)?;
-            // The filter's wildcards do not match a `$` that begins the whole topic.
+            // Wildcards do not match a topic that starts with `$`.
             let is_hidden = from.is_empty() && rest.starts_with('$') && rule.filter.starts_with(['+', '#']);
             let carried = (!is_hidden && matches(rest, &rule.filter)).then(|| format!("{to}{rest}"))?;
             let is_allowed = way == Way::Out || !carried.starts_with('$') || names_literally(rule, &carried);
@@ -177,7 +177,7 @@ fn names_literally(rule: &TopicConfig, topic: &str) -> bool {
     filter.split('/').next() == topic.split('/').next() && matches(topic, &filter)
 }
 
-/// What stands before the filter where messages come from, and where they go.
+/// Returns the topic prefixes at the sender and at the receiver.
 fn prefixes(topic: &TopicConfig, way: Way) -> (&str, &str) {
     match way {
         Way::In => (&topic.remote_prefix, &topic.local_prefix),
@@ -199,7 +199,7 @@ pub(crate) fn matches(topic: &str, filter: &str) -> bool {
     levels.next().is_none()
 }
 
-/// A filter as the protocol has it: wildcards stand alone in their levels, `#` in the last one.
+/// Whether `text` is a valid MQTT filter: each wildcard fills an entire level, and `#` is last.
 pub fn is_filter(text: &str) -> bool {
     let mut levels = text.split('/').peekable();
     let is_sound = |level: &str, is_last: bool| match level {

@@ -8,13 +8,13 @@ use crate::wire::Publish;
 
 const NAME: &str = "Bridge-Via";
 
-/// Whether a message has passed this bridge before.
+/// Whether a message has passed through this bridge before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Passed {
     Never,
-    /// Under the same local topic, so both brokers have it.
+    /// Yes, under the same local topic, so both brokers have it.
     Unchanged,
-    /// In the same direction under another topic: a ring of bridges keeps renaming it.
+    /// Yes, in the same direction under another topic: a ring of bridges keeps renaming it.
     Renamed,
 }
 
@@ -65,7 +65,7 @@ impl Via {
     }
 }
 
-/// A stamp's fields, last first.
+/// Splits a stamp into its fields, in reverse order.
 fn fields(stamp: &str) -> Option<[&str; 4]> {
     let mut parts = stamp.rsplitn(4, '/');
     Some([parts.next()?, parts.next()?, parts.next()?, parts.next()?])

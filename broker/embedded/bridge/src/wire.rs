@@ -1,4 +1,4 @@
-//! Packets as they come, whichever version the other side speaks. rumqttc reads them.
+//! Decodes incoming packets of either MQTT version, using rumqttc.
 
 use bytes::{Buf as _, BytesMut};
 use rumqttc::mqttbytes::v4;
@@ -8,14 +8,14 @@ pub(crate) use rumqttc::v5::mqttbytes::v5::Publish;
 
 use crate::config::Version;
 
-/// No packet of MQTT is longer.
+/// Maximum size of an MQTT packet.
 pub(crate) const MAX_PACKET_BYTES: usize = 268_435_460;
 
-/// What a broker sends.
+/// A packet from a broker.
 #[derive(Debug)]
 pub(crate) enum Packet {
     Welcome(Welcome),
-    /// No connection, with the reason.
+    /// A CONNACK that refuses the connection, with its code and description.
     Refused(u8, String),
     Publish(Publish),
     Ack(Ack),
@@ -23,22 +23,22 @@ pub(crate) enum Packet {
     Subscribed(Vec<u8>),
     Unsubscribed,
     Pong,
-    /// The connection ends, with the reason.
+    /// A DISCONNECT, with its reason code and description.
     Bye(Option<u8>, String),
 }
 
-/// What the other side takes.
+/// A successful CONNACK, with the broker's limits.
 #[derive(Clone, Debug)]
 pub(crate) struct Welcome {
     pub(crate) session_present: bool,
     pub(crate) limits: Limits,
-    /// Seconds without a packet after which the connection ends, if not as long as asked for.
+    /// The broker's Server Keep Alive in seconds, if it overrides the requested one.
     pub(crate) keep_alive_s: Option<u16>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Messages of QoS 1 and 2 under way.
+    /// Maximum number of in-flight QoS 1 and 2 messages.
     pub(crate) window: usize,
     pub(crate) packet_bytes: usize,
     pub(crate) qos: QoS,
@@ -58,7 +58,7 @@ impl Default for Limits {
     }
 }
 
-/// An answer to a message of QoS 1 or 2, or to such an answer.
+/// A packet of the QoS 1 or QoS 2 acknowledgement flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ack {
     pub(crate) step: Step,
@@ -85,7 +85,7 @@ impl Step {
     }
 }
 
-/// Takes the next packet out of what has come; `None`: it is not whole yet.
+/// Removes and decodes the next packet in `input`; `None` if it is incomplete.
 pub(crate) fn read(version: Version, input: &mut BytesMut) -> Result<Option<Packet>, String> {
     let Some((length, body)) = varint(input.get(1..).unwrap_or_default())? else {
         return Ok(None);
@@ -119,7 +119,7 @@ pub(crate) fn read(version: Version, input: &mut BytesMut) -> Result<Option<Pack
     }
 }
 
-/// A variable byte integer and what follows it; `None` if it is incomplete.
+/// Decodes a variable byte integer, and returns it with the remaining bytes; `None` if it is incomplete.
 fn varint(bytes: &[u8]) -> Result<Option<(usize, &[u8])>, String> {
     match bytes.iter().take(4).position(|byte| byte & 0x80 == 0) {
         Some(last) => {
@@ -136,7 +136,8 @@ fn varint(bytes: &[u8]) -> Result<Option<(usize, &[u8])>, String> {
     }
 }
 
-/// The packets that rumqttc reads too strictly: brokers send reason codes that the specification does not list for them.
+/// Decodes the packets that rumqttc parses too strictly: brokers send reason codes that the specification does not list for
+/// them.
 fn response(version: Version, kind: u8, body: &[u8]) -> Option<Packet> {
     Some(match (kind, body) {
         (2, [_, code @ 0x80..=0xFF, ..]) if version == Version::V3_1_1 => {
@@ -159,7 +160,8 @@ fn response(version: Version, kind: u8, body: &[u8]) -> Option<Packet> {
     })
 }
 
-/// Stands in for a PUBLISH if it does not parse. It has no topic, so it is counted as undeliverable instead of being resent forever.
+/// Returns a placeholder for a PUBLISH that does not parse. It has no topic, so it is counted as undeliverable instead of being
+/// resent forever.
 fn unreadable(first: u8, mut body: &[u8]) -> Option<Packet> {
     let topic_bytes = body.try_get_u16().ok().filter(|_| first >> 4 == 3)?;
     let qos = qos(first >> 1 & 3);
@@ -183,12 +185,13 @@ pub(crate) fn code_name(code: u8) -> String {
         .map_or_else(|_| format!("code {code}"), |code| words(&code, None))
 }
 
-/// Length and checksum; 0 only for no bytes. It is stored.
+/// Combines length and checksum; 0 only for empty input. Digests are persisted, so this must not change.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
     (bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(bytes))
 }
 
-/// `codes`: the first two bytes of the body, where DISCONNECT and CONNACK have their reason codes.
+/// Converts an MQTT 5 packet. `codes` are the first two bytes of the body, which hold the reason codes of DISCONNECT and
+/// CONNACK.
 fn of_v5(packet: v5::Packet, codes: (Option<u8>, u8)) -> Option<Packet> {
     Some(match packet {
         v5::Packet::ConnAck(ack) if ack.code == v5::ConnectReturnCode::Success => {
@@ -229,7 +232,7 @@ fn of_v5(packet: v5::Packet, codes: (Option<u8>, u8)) -> Option<Packet> {
     })
 }
 
-/// A code by its name, with what the other side says of it.
+/// Formats a reason code's name as lower-case words, followed by the broker's reason string.
 fn words(code: &impl std::fmt::Debug, reason: Option<String>) -> String {
     let mut words = String::new();
     for letter in format!("{code:?}").chars() {
@@ -239,7 +242,7 @@ fn words(code: &impl std::fmt::Debug, reason: Option<String>) -> String {
         words.extend(letter.to_lowercase());
     }
     match reason {
-        // It stands in a line of the log.
+        // Escape it, because it ends up in a log line.
         Some(reason) => format!("{words} ({})", reason.escape_debug()),
         None => words,
     }

@@ -1,40 +1,40 @@
-//! Settings of the front, parsed and validated.
+//! Validated configuration of the AMQP frontend.
 
 use mainstem_net::config::TlsConfig;
 
-/// Where AMQP listens if nobody says so, and where it does with TLS.
+/// Default ports, without and with TLS.
 pub const DEFAULT_PORT: u16 = 5672;
 pub const DEFAULT_TLS_PORT: u16 = 5671;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AmqpConfig {
-    /// Nothing listens otherwise.
+    /// Whether to open a listener.
     pub enabled: bool,
-    /// Address to bind; `None`: all, and as long as there are no users, those of this machine only.
+    /// Address to bind. `None` means all interfaces, or only loopback while no users are configured.
     pub host: Option<String>,
-    /// `None`: [`DEFAULT_PORT`] or [`DEFAULT_TLS_PORT`], if it is free.
+    /// `None` means [`DEFAULT_PORT`] or [`DEFAULT_TLS_PORT`], if it is free.
     pub port: Option<u16>,
     pub tls: Option<TlsConfig>,
-    /// 0: no limit.
+    /// 0 means unlimited.
     pub max_connections: usize,
-    /// Channels of a connection.
+    /// Maximum number of channels per connection.
     pub max_channels: u16,
-    /// Longest frame, with all that stands around its payload.
+    /// Maximum frame size, including the frame header and end marker.
     pub max_frame_bytes: usize,
-    /// Longest body of a message.
+    /// Maximum size of a message body.
     pub max_message_bytes: usize,
-    /// Consumers of a connection, and queues that it gets messages of one by one.
+    /// Maximum number of consumers per connection, counting each queue used with `basic.get` as one.
     pub max_consumers: usize,
-    /// Messages of a queue that one consumer may have without acknowledging them.
+    /// Maximum number of unacknowledged messages per consumer.
     pub max_prefetch: u32,
-    /// What the open transaction of a channel holds.
+    /// Maximum size of a channel's open transaction.
     pub max_transaction_bytes: usize,
-    /// Proposed to clients, who may want another one; 0: none.
+    /// The heartbeat timeout proposed to clients, which may choose another. 0 disables heartbeats.
     pub heartbeat_s: u16,
-    /// How long a client may take from its first byte until its connection is open.
+    /// Time limit for completing the connection handshake.
     pub connect_timeout_ms: u64,
     pub write_deadline_ms: u64,
-    /// The server loads the fixtures there.
+    /// Directory from which the server loads fixtures.
     pub fixtures_dir: Option<std::path::PathBuf>,
 }
 

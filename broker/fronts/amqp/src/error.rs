@@ -1,4 +1,4 @@
-//! Why something is refused, and why a connection ends, in RabbitMQ's words.
+//! Channel errors and close reasons, with RabbitMQ's codes and texts.
 
 use std::sync::Arc;
 
@@ -12,26 +12,26 @@ use wire_amqp::{MethodId, ProtocolError, ReplyCode};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloseReason {
     Ended(Ended),
-    /// The client said goodbye.
+    /// The client sent `connection.close`.
     Closed,
-    /// The client took nothing of what it was sent for too long.
+    /// The client did not read its output within the write deadline.
     WriteDeadline,
-    /// It began with another protocol, or another version.
+    /// The client sent the header of another protocol or version.
     OtherProtocol,
-    /// Without a word: the client did not show who it is, and does not know that it can be told.
+    /// The handshake failed or timed out, and the socket is closed without `connection.close`.
     Refused,
     Told(Arc<Told>),
 }
 
-/// What `connection.close` says.
+/// The contents of `connection.close`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
     pub(crate) refusal: Refusal,
-    /// The method that was wrong.
+    /// The method that caused the error.
     pub(crate) method: MethodId,
 }
 
-/// Why something can not be done. The code says whether a channel ends or the connection.
+/// An AMQP exception. Its code determines whether the channel or the connection is closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code} - {text}")]
 pub struct Refusal {
@@ -66,7 +66,7 @@ impl Refusal {
         OperationError::no_queues().into()
     }
 
-    /// Ends the connection for a method.
+    /// Turns the refusal into a connection error caused by `method`.
     pub(crate) fn of(self, method: MethodId) -> CloseReason {
         CloseReason::Told(Arc::new(Told {
             refusal: self,
@@ -90,7 +90,7 @@ impl CloseReason {
         Refusal::new(code, text).of(MethodId::NONE)
     }
 
-    /// The words for logs.
+    /// The text for logs.
     pub fn name(&self) -> String {
         match self {
             Self::Ended(Ended::Closed) => "client unexpectedly closed the connection".to_owned(),

@@ -22,7 +22,7 @@ pub type Front = front_queues::Front<Session>;
 pub struct State {
     pub(crate) returning: Returning,
     pub(crate) channel_errors: AtomicU64,
-    /// Messages that no queue took.
+    /// Messages that were not routed to any queue.
     pub(crate) unroutable: AtomicU64,
 }
 

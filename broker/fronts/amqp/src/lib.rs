@@ -1,10 +1,11 @@
-//! The AMQP 0-9-1 front, with RabbitMQ's extensions, on replicated queues.
+//! The AMQP 0-9-1 frontend, with RabbitMQ's extensions, on replicated queues.
 //!
 //! Owns connections, channels, consumers, confirms and transactions. A queue is a work-queue stream with one consumer, whose
-//! deliveries belong to the channels that got them, and the same queue as STOMP's `/queue/NAME`. It must never know another front, or
-//! a disk.
+//! deliveries belong to the channels that received them. It is the same queue as STOMP's `/queue/NAME`. This crate must not
+//! depend on another frontend, or access the disk directly.
 //!
-//! Reference: <https://www.rabbitmq.com/amqp-0-9-1-reference>. Where the text and RabbitMQ differ, RabbitMQ is right.
+//! Reference: <https://www.rabbitmq.com/amqp-0-9-1-reference>. Where the specification and RabbitMQ differ, this follows
+//! RabbitMQ.
 
 mod admin;
 pub mod config;

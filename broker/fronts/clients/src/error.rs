@@ -1,4 +1,4 @@
-//! The refusals of all four protocols, in one form.
+//! A common error type for all four protocols.
 
 use mainstem_core::SubscribeError;
 use mainstem_core::auth::AuthError;
@@ -17,7 +17,7 @@ pub enum Kind {
     Invalid,
     Forbidden,
     NotFound,
-    /// It contradicts what exists.
+    /// The request conflicts with existing state.
     Conflict,
     TooLarge,
     /// A destination will never accept the message.

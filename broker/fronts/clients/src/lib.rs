@@ -26,13 +26,13 @@ use mainstem_streams::{Guest, Streams};
 pub use error::{Error, Kind, Result};
 pub use message::{Headers, Inbox, Message, Verdict, buffer_limit, held_bytes};
 
-/// Longer than the frontends wait for a leader, so that their own errors arrive first.
+/// Operation timeout. Longer than the frontends wait for a leader, so that their more specific errors arrive first.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Opens a connection to a frontend.
 pub type Connector = Box<dyn Fn(Arc<Embedded>) -> Pipe + Send + Sync>;
 
-/// What a node's clients connect to.
+/// The node's frontends and services, to which in-process clients connect.
 pub struct Clients {
     pub node: Arc<Node>,
     pub access: Arc<Access>,
@@ -43,7 +43,7 @@ pub struct Clients {
     pub nats_max_payload: Box<dyn Fn() -> usize + Send + Sync>,
     pub streams: ArcSwapOption<Streams>,
     pub router: ArcSwapOption<Router>,
-    /// Set on a cluster node without streams.
+    /// Set only on a client-only node, which stores no streams.
     pub guest: ArcSwapOption<Guest>,
 }
 

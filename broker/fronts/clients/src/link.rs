@@ -9,7 +9,7 @@ use mainstem_net::Pipe;
 
 use crate::{Connector, Kind, Result, TIMEOUT};
 
-/// Unconfirmed publishes of one client.
+/// Maximum unconfirmed publishes per client.
 pub(crate) const WINDOW: u64 = 1024;
 
 pub(crate) struct Link {
@@ -28,7 +28,7 @@ impl Link {
         }
     }
 
-    /// Appends to the input. Cancel safe.
+    /// Reads more bytes from the pipe into `input`. Cancel safe.
     pub(crate) async fn fill(&mut self) -> Result<()> {
         if self.input.is_empty() {
             self.input = BytesMut::new();

@@ -12,7 +12,7 @@ const BUFFER_BYTES: usize = 8 << 20;
 const SMALL_BUFFER_BYTES: usize = 16 << 10;
 const PROCESS_BYTES: usize = 256 << 20;
 
-/// Above this, no live message is buffered.
+/// While the process holds more than this, live messages are dropped instead of buffered.
 const MAX_PROCESS_BYTES: usize = 2 * PROCESS_BYTES;
 
 static HELD_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -46,7 +46,7 @@ pub struct Message {
     pub payload: Bytes,
     /// Set if the message must be settled.
     pub tag: Option<u64>,
-    /// Its position in a stream.
+    /// The message's stream sequence, if it comes from a stream.
     pub sequence: Option<u64>,
     pub redelivered: bool,
     pub(crate) charge: Charge,
@@ -56,7 +56,7 @@ pub struct Message {
 pub enum Verdict {
     Ack,
     Requeue,
-    /// Never deliver it again. A queue dead-letters it.
+    /// Do not deliver the message again. A queue dead-letters it.
     Reject,
 }
 
@@ -98,7 +98,7 @@ impl Message {
         size_of::<Self>() + 2 * self.address.len() + headers + properties + self.payload.len()
     }
 
-    /// Counts it against the process's limit until it is dropped.
+    /// Counts the message against the process-wide limit until it is dropped.
     pub(crate) fn charge(&mut self) {
         self.charge = Charge::new(self.bytes());
     }
@@ -109,7 +109,7 @@ impl Message {
     }
 }
 
-/// A client's unread messages. When it is full, live messages are dropped; the client's window bounds the others.
+/// A client's unread messages. When it is full, live messages are dropped; the client's delivery window bounds stored ones.
 #[derive(Default)]
 pub struct Inbox(Mutex<Unread>);
 

@@ -17,7 +17,7 @@ use wire_mqtt::ReasonCode;
 use crate::link::{Link, WINDOW};
 use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, in_time, text};
 
-// The first bytes of packets.
+// First byte of each packet type's fixed header.
 const CONNACK: u8 = 0x20;
 const PUBACK: u8 = 0x40;
 const PUBREC: u8 = 0x50;
@@ -31,12 +31,12 @@ const DISCONNECT: u8 = 0xE0;
 
 #[derive(Clone, Copy, Default)]
 pub struct Connect<'a> {
-    /// Empty: the broker assigns one.
+    /// If empty, the broker assigns one.
     pub client_id: &'a str,
     pub clean: bool,
-    /// `None`: that of the stored session, or 0.
+    /// Session expiry interval. `None` keeps that of the stored session, or means 0 without one.
     pub expiry_s: Option<u32>,
-    /// Unacknowledged deliveries at most.
+    /// Receive Maximum: the limit on unacknowledged deliveries.
     pub window: Option<u16>,
     pub will: Option<Publish<'a>>,
     pub will_delay_s: u32,
@@ -60,16 +60,17 @@ pub struct Client {
     pub inbox: Inbox,
     pub client_id: String,
     pub session_present: bool,
-    /// 0 without streams.
+    /// The broker's maximum QoS; 0 on a node without streams.
     pub max_qos: u8,
     window: u64,
     last_id: u16,
-    /// Packets that the broker has yet to answer, and its first refusal.
+    /// Number of packets that await a response. `refusal` holds the first error among the responses.
     awaited: u64,
     refusal: Option<Error>,
-    /// By packet ID, with the packet that acknowledges each. MQTT cannot requeue, so this client does.
+    /// Unacknowledged deliveries by packet ID, each with the packet type that acknowledges it. MQTT cannot requeue, so this
+    /// client redelivers locally.
     unsettled: HashMap<u16, (u8, Message)>,
-    /// The interval and the next time, if the broker insists on a keep-alive.
+    /// Ping interval and next ping time, if the broker imposes a keep-alive.
     ping: Option<(Duration, Instant)>,
 }
 
@@ -113,7 +114,8 @@ impl Client {
         Ok(())
     }
 
-    /// As [`publish`](Self::publish), for a retained message with the properties that a subscriber would get from a header block.
+    /// Like [`publish`](Self::publish), but sends a retained message whose MQTT properties are decoded from the header block
+    /// `block`.
     pub async fn retain(&mut self, topic: &str, qos: u8, block: &[u8], payload: &[u8]) -> Result<()> {
         check_field(topic.as_bytes())?;
         let mut decoded = mainstem_message::mqtt::decode(block, b"");
@@ -318,7 +320,7 @@ impl Client {
 }
 
 impl Connect<'_> {
-    /// Checks the syntax.
+    /// Validates the options without connecting.
     pub fn check(&self) -> Result<()> {
         self.encode().map(drop)
     }
@@ -416,7 +418,8 @@ fn subscription(pkid: u16, filter: &str, level: u8, retained: bool) -> Result<By
     }))
 }
 
-/// A packet that the broker could not parse is refused here, where the reason is known and the connection survives.
+/// Encodes a packet and verifies that the broker can parse it. Failing here gives a specific reason and keeps the connection
+/// open.
 fn encode(packet: &Packet) -> Result<BytesMut> {
     let mut out = BytesMut::new();
     packet

@@ -13,7 +13,7 @@ use crate::{Clients, Error, Headers, Inbox, Kind, Message, Result, Verdict, in_t
 pub struct Client {
     link: Link,
     pub inbox: Inbox,
-    /// Receipts that have yet to arrive.
+    /// Number of frames that await a receipt.
     awaited: u64,
     last_tag: u64,
     /// The `ack` headers, by tag.
@@ -76,7 +76,7 @@ impl Client {
         self.confirm().await
     }
 
-    /// Stops or resumes the deliveries from a queue. Earlier ones can still be settled.
+    /// Pauses or resumes deliveries from a queue. Earlier deliveries can still be settled.
     pub async fn set_paused(&mut self, id: &str, is_paused: bool) -> Result<()> {
         self.call(
             "UNSUBSCRIBE",
@@ -86,7 +86,7 @@ impl Client {
         .await
     }
 
-    /// Returns when the queues have committed the verdicts.
+    /// Acknowledges or rejects deliveries, and returns once the queues have committed that.
     pub async fn settle(&mut self, verdicts: &[(u64, Verdict)]) -> Result<()> {
         for (tag, verdict) in verdicts {
             let Some(id) = self.unsettled.remove(tag) else {
@@ -201,7 +201,7 @@ struct Frame {
 }
 
 impl Frame {
-    /// `None` if the frame is incomplete.
+    /// Parses one frame. Returns `None` if it is incomplete.
     fn parse(input: &[u8]) -> Option<Self> {
         let start = input.iter().position(|byte| *byte != b'\n')?;
         let end = start + input[start..].windows(2).position(|pair| pair == b"\n\n")?;
@@ -249,7 +249,7 @@ fn unescape(text: &str) -> String {
     parts.collect::<Vec<_>>().join("\\")
 }
 
-/// STOMP has no error codes, so the frontend's words decide. The first match counts.
+/// Classifies an `ERROR` frame by its message text, because STOMP has no error codes. The first match wins.
 fn refusal(message: &str) -> Error {
     const PHRASES: [(Kind, &[&str]); 7] = [
         (
@@ -300,7 +300,7 @@ fn refusal(message: &str) -> Error {
         ),
         (Kind::Rejected, &["failed to"]),
     ];
-    // What is quoted came from the client.
+    // Ignore the quoted part, which came from the client.
     let own = match message.find('"').zip(message.rfind('"')) {
         Some((first, last)) => [&message[..first], &message[last..]].concat(),
         None => message.to_owned(),

@@ -1,4 +1,4 @@
-//! From a front's listeners to its workers, and out again.
+//! Hands accepted connections to workers, and closes them at shutdown.
 
 use std::io;
 use std::rc::Rc;
@@ -15,10 +15,10 @@ use crate::connection::Connection;
 use crate::local::{Local, Pair};
 use crate::session::{Front, Session};
 
-/// Time between two looks at whether all clients have gone.
+/// Interval between checks for remaining connections.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// The listeners of a front that accept connections.
+/// A frontend's running accept loops.
 pub struct Accepting {
     accepting: watch::Sender<bool>,
     listeners: Vec<JoinHandle<io::Result<()>>>,
@@ -34,7 +34,7 @@ impl Default for Accepting {
 }
 
 impl Accepting {
-    /// Accepts connections for a front from now on. Call it on the runtime that runs handshakes, after the workers have started.
+    /// Starts accepting connections for a frontend. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn add<S: Session>(
         &mut self,
         listener: Listener,
@@ -47,7 +47,7 @@ impl Accepting {
         self.add_to(listener, security, greeter, sink);
     }
 
-    /// The same for a front that serves its connections itself: `sink` gets each, and must not block.
+    /// Like [`add`](Self::add), for a frontend that does not use workers. `sink` receives each connection and must not block.
     pub fn add_to<G: Greeter>(
         &mut self,
         listener: Listener,
@@ -59,24 +59,24 @@ impl Accepting {
         let security = Arc::clone(security);
         self.listeners.push(tokio::spawn(async move {
             let stopped = async move {
-                // An error means that the front is gone, and with it the reason to accept.
+                // An error means that the frontend was dropped, so stop in that case too.
                 let _ = accepting.wait_for(|accepting| !accepting).await;
             };
             listener.run(security, Arc::new(greeter), sink, stopped).await
         }));
     }
 
-    /// No new connections from now on.
+    /// Stops accepting and waits for the listeners to close.
     pub async fn stop(&mut self) {
         self.accepting.send_replace(false);
         for listener in self.listeners.drain(..) {
-            // A listener that panicked does not accept either.
+            // A listener that panicked has stopped too.
             let _ = listener.await;
         }
     }
 }
 
-/// Gives a connection to the worker with the fewest, which serves it until it ends.
+/// Assigns a connection permanently to the worker with the fewest connections.
 pub fn hand_over<S: Session>(front: &Arc<S::Front>, accepted: Accepted<S::Greeting>) {
     on_worker::<S>(front, move |local| Connection::start(local, accepted));
 }
@@ -97,14 +97,14 @@ pub(crate) fn on_worker<S: Session>(
     });
 }
 
-/// This worker's connections of a front that are not being closed.
+/// A frontend's connections on this worker, except those that are closing.
 pub fn open_pairs<S: Session>() -> impl Iterator<Item = Pair<S>> {
     let pairs = Local::<S>::current().map(|local| local.pairs());
     let pairs = pairs.unwrap_or_default().into_iter();
     pairs.filter(|pair| !pair.connection.is_closing())
 }
 
-/// Closes all connections of a front.
+/// Closes all connections of a frontend.
 pub async fn close_all<S: Session>(front: &S::Front, reason: &S::Close)
 where
     S::Close: Sync,
@@ -112,11 +112,11 @@ where
     let reason = reason.clone();
     let close = move |_: &_| open_pairs::<S>().for_each(|pair| pair.connection.close(reason.clone()));
     front.node().ask_all(close).await;
-    // Each worker's tasks run before it answers a second time.
+    // A second round trip to the workers lets the woken connection tasks run.
     front.node().ask_all(|_| ()).await;
 }
 
-/// Closes up to `count` connections of a front; how many there were.
+/// Closes up to `count` connections of a frontend, and returns how many were closed.
 pub async fn close_some<S: Session>(front: &S::Front, count: usize, reason: &S::Close) -> usize
 where
     S::Close: Sync,
@@ -137,7 +137,7 @@ where
     front.node().ask_all(close).await.into_iter().sum()
 }
 
-/// Waits until the last client has gone, or `timeout` is over.
+/// Waits until all connections are closed, or until `timeout` elapses.
 pub async fn gone(front: &impl Front, timeout: Duration) {
     let deadline = Instant::now() + timeout;
     while front.open().count() > 0 && Instant::now() < deadline {

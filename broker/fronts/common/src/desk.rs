@@ -1,6 +1,6 @@
-//! Requests of operators over NATS: who may ask the API about streams may ask about a front.
+//! A frontend's admin endpoint on NATS subjects, open to the same users as the stream API.
 //!
-//! Users see their own account, those of the system account see all.
+//! Users see their own account; system account users see all accounts.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,51 +15,49 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc};
 
-/// Requests that wait at most; more are not answered.
+/// Maximum queued requests; further requests get no response.
 const WAITING: usize = 256;
-/// Requests that are worked on at once.
 const AT_ONCE: usize = 8;
-/// Longer requests are not answered.
+/// Larger requests get no response.
 const MAX_QUESTION_BYTES: usize = 256 << 10;
 
-/// What has to be known of the node to answer for it.
+/// Node settings that an admin endpoint needs.
 #[derive(Clone, Debug)]
 pub struct Operator {
     pub node_name: String,
-    /// Its users see all accounts.
+    /// Users of this account see all accounts.
     pub system_account: String,
 }
 
-/// A request.
 pub struct Asked {
-    /// One of [`Clerk::VERBS`].
+    /// One of [`AdminHandler::VERBS`].
     pub verb: &'static str,
     pub account: AccountId,
     /// The requester, if it is a client of this node to which permissions apply.
     pub principal: Option<Principal>,
     /// The requester's name, if it is a configured user connected to this node.
     pub user: Option<Box<str>>,
-    /// It came straight from a client of this node. Otherwise `principal` and `user` say nothing.
+    /// The request came directly from a client of this node. Otherwise `principal` and `user` are meaningless.
     pub is_from_client: bool,
     pub reply: Box<[u8]>,
     pub body: Bytes,
 }
 
-/// Who knows the answers.
+/// Handles a frontend's admin requests.
 pub trait Clerk: Sized + Send + Sync + 'static {
-    /// What the subjects of requests begin with, and how they end.
+    /// A request's subject is this prefix followed by one of the verbs.
     const PREFIX: &'static str;
     const VERBS: &'static [&'static str];
-    /// Each node answers, for what it knows. Otherwise the one that the asker is connected to answers for all.
+    /// If true, every node responds with its local view. Otherwise the requester's node responds for the whole cluster.
     const ASKS_ALL: bool;
-    /// How long an answer may take.
+    /// Time limit for handling one request.
     const PATIENCE: Duration;
 
     /// Whether a restricted principal may make this request: it must not read or change through the API what its
     /// permissions deny.
     fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool;
 
-    /// `None`: there is nothing to say.
+    /// Handles a request. `None` sends no response.
     fn answer(
         &self,
         desk: &Desk<Self>,
@@ -71,7 +69,7 @@ pub trait Clerk: Sized + Send + Sync + 'static {
 struct Answer<'a> {
     node: &'a str,
     process: &'a str,
-    /// How many nodes are asked, as this one knows.
+    /// The number of nodes expected to respond, as far as this node knows.
     nodes: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Value>,
@@ -84,18 +82,18 @@ struct Problem {
     description: String,
 }
 
-/// Where requests come to.
+/// Receives admin requests, runs the handler and publishes the responses.
 pub struct Desk<C> {
     clerk: C,
     pub node: Arc<Node>,
     pub operator: Operator,
-    /// Tells this process from others.
+    /// Distinguishes this process from others.
     pub process: String,
     queue: mpsc::Sender<Asked>,
     attended: Mutex<HashSet<AccountId>>,
 }
 
-/// Takes the requests of clients.
+/// Captures admin requests and queues them.
 struct DeskTap<C> {
     queue: mpsc::Sender<Asked>,
     clerk: std::marker::PhantomData<fn(C)>,
@@ -113,7 +111,7 @@ impl<C: Clerk> Tap for DeskTap<C> {
             if body.len() > MAX_QUESTION_BYTES {
                 continue;
             }
-            // Whoever asks too much waits in vain.
+            // If the queue is full, the request is dropped without a response.
             let _ = self.queue.try_send(Asked {
                 verb,
                 account: source.account,
@@ -142,7 +140,7 @@ impl<C: Clerk> Guard for DeskGuard<C> {
 }
 
 impl<C: Clerk> Desk<C> {
-    /// Answers from now on, on the runtime on which this is called.
+    /// Starts serving requests on the current runtime.
     pub fn open(node: &Arc<Node>, operator: Operator, process: u64, clerk: C) -> Arc<Self> {
         let (queue, waiting) = mpsc::channel(WAITING);
         let desk = Arc::new(Self {
@@ -160,7 +158,7 @@ impl<C: Clerk> Desk<C> {
         desk
     }
 
-    /// Takes the requests of accounts that are new.
+    /// Adds the request taps to accounts that do not have them yet.
     pub fn attend(&self) {
         let mut attended = self.attended.lock();
         let tap: Arc<dyn Tap> = Arc::new(DeskTap::<C> {
@@ -176,10 +174,10 @@ impl<C: Clerk> Desk<C> {
         }
     }
 
-    /// The account that a request is about; `None`: all.
+    /// Resolves the account that a request applies to; `None` means all accounts.
     ///
     /// # Errors
-    /// There is none of this name, or it is not the asker's business.
+    /// The account does not exist, or the requester may not access it.
     pub fn scope(&self, asks: AccountId, wanted: Option<&str>) -> Result<Option<Arc<Account>>, String> {
         let own = self.node.accounts.get(asks).ok_or("account no longer exists")?;
         let sees_all = own.name == self.operator.system_account;
@@ -245,10 +243,10 @@ async fn work<C: Clerk>(desk: Arc<Desk<C>>, mut waiting: mpsc::Receiver<Asked>) 
     }
 }
 
-/// Reads the body of a request; an empty one asks for nothing in particular.
+/// Parses a JSON request body. An empty body yields the default.
 ///
 /// # Errors
-/// In the words of the parser.
+/// The JSON parser's message.
 pub fn read<Q: Default + serde::de::DeserializeOwned>(body: &[u8]) -> Result<Q, String> {
     match body.trim_ascii() {
         b"" => Ok(Q::default()),

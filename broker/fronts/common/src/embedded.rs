@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::{Connection, Facts, Session};
 
-/// What such a client tells its frontend outside the protocol.
+/// Out-of-band settings that an in-process client passes to its frontend.
 pub struct Embedded {
     pub principal: Principal,
     /// An MQTT session keeps its stored expiry interval.

@@ -1,8 +1,8 @@
-//! What all fronts share.
+//! Code shared by all protocol frontends.
 //!
-//! Owns the connection of a client on its worker (reading, writing, bounds, the farewell), a front's part of each worker, how
-//! names of other protocols become subjects, and how operators ask. A front brings a [`Session`], which is its protocol without IO. This
-//! crate must never know a protocol, a disk, or how messages find their recipients.
+//! Owns a client's connection on its worker (reads, writes, limits, closing), each frontend's per-worker state, the mapping of
+//! other protocols' names to subjects, and the admin endpoint. A frontend supplies a [`Session`], its sans-I/O protocol
+//! implementation. This crate must not know about any protocol, the disk or message routing.
 
 pub mod accept;
 

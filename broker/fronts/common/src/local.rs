@@ -1,4 +1,4 @@
-//! A front's part of one worker: its connections, its read buffer, its timers.
+//! A frontend's per-worker state: connections, read buffer and timers.
 
 use std::any::{Any, TypeId};
 use std::cell::RefCell;
@@ -14,10 +14,10 @@ use crate::connection::Connection;
 use crate::session::Session;
 use crate::timers::Timers;
 
-/// Bytes of one read.
+/// Size of the shared read buffer.
 pub const READ_BYTES: usize = 64 << 10;
 
-/// A connection and its core half.
+/// The core's and the frontend's halves of a connection.
 pub struct Pair<S: Session> {
     pub conn: Rc<Conn>,
     pub connection: Rc<Connection<S>>,
@@ -32,16 +32,16 @@ impl<S: Session> Clone for Pair<S> {
     }
 }
 
-/// The front on one worker.
+/// A frontend's state on one worker.
 pub struct Local<S: Session> {
     pub worker: Rc<Worker>,
     pub front: Arc<S::Front>,
-    /// What the protocol has on each worker.
+    /// Protocol-specific per-worker state.
     pub own: S::Own,
     pub timers: Timers,
-    /// Every connection of this worker reads into it.
+    /// Shared by all of the frontend's connections on this worker.
     pub read_buffer: RefCell<Box<[u8]>>,
-    /// Protocol bytes that layers unwrapped.
+    /// Reusable buffer for decoded TLS and WebSocket input.
     pub plain: RefCell<Vec<u8>>,
     pub(crate) pairs: RefCell<HashMap<u64, Pair<S>>>,
     /// The traffic of closed connections.
@@ -49,18 +49,18 @@ pub struct Local<S: Session> {
 }
 
 thread_local! {
-    /// The fronts on this worker, by the types of their sessions.
+    /// The frontends on this worker, keyed by session type.
     static LOCALS: RefCell<Vec<(TypeId, Rc<dyn Any>)>> = const { RefCell::new(Vec::new()) };
     static WORKER: RefCell<Weak<Worker>> = const { RefCell::new(Weak::new()) };
 }
 
-/// A connection of this thread's worker, whichever its front.
+/// Looks up a connection of any frontend on this thread's worker.
 pub fn conn(id: u64) -> Option<Rc<Conn>> {
     WORKER.with_borrow(Weak::upgrade)?.conn(id)
 }
 
 impl<S: Session> Local<S> {
-    /// Sets the front up on the calling worker's thread.
+    /// Installs the frontend on the calling worker thread.
     pub fn install(worker: &Rc<Worker>, front: &Arc<S::Front>) {
         let local = Rc::new(Self {
             worker: Rc::clone(worker),
@@ -77,7 +77,7 @@ impl<S: Session> Local<S> {
         LOCALS.with_borrow_mut(|locals| locals.push((TypeId::of::<S>(), local)));
     }
 
-    /// The front on this thread; `None` on threads that are no workers, or before `install`.
+    /// The frontend's state on this thread. `None` on non-worker threads, or before `install`.
     pub fn current() -> Option<Rc<Self>> {
         let local = LOCALS.with_borrow(|locals| {
             let found = locals.iter().find(|(of, _)| *of == TypeId::of::<S>());
@@ -106,12 +106,10 @@ impl<S: Session> Local<S> {
             .add(&totals);
     }
 
-    /// The connection with this id.
     pub fn pair(&self, id: u64) -> Option<Pair<S>> {
         self.pairs.borrow().get(&id).cloned()
     }
 
-    /// All connections of this worker.
     pub fn pairs(&self) -> Vec<Pair<S>> {
         self.pairs.borrow().values().cloned().collect()
     }

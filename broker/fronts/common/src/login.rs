@@ -12,10 +12,10 @@ use mainstem_net::tls::TlsInfo;
 use crate::connection::Facts;
 use crate::ports::Ports;
 
-/// How a client is connected.
+/// The properties of a client's connection that affect authentication.
 #[derive(Clone, Copy)]
 pub struct Endpoint<'a> {
-    /// As `allowed_connection_types` names it.
+    /// The name used in `allowed_connection_types`.
     pub connection_type: &'static str,
     /// The listener's TLS settings.
     pub config: Option<&'a TlsConfig>,

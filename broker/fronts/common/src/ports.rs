@@ -1,4 +1,4 @@
-//! The ports of a front: one for its clients, and another one for those that use WebSocket.
+//! A frontend's listeners: the main client port and an optional WebSocket port.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,23 +11,23 @@ use tokio::sync::Semaphore;
 use crate::accept::{Accepting, hand_over};
 use crate::session::Session;
 
-/// Where a front is to listen.
+/// A frontend's listener configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Ports<'a> {
-    /// What log lines and errors call it.
+    /// Protocol name for logs and errors.
     pub protocol: &'static str,
-    /// `None`: all addresses, and those of this machine only where anybody may come in.
+    /// `None`: all interfaces, or only loopback if anonymous access is allowed.
     pub host: Option<&'a str>,
-    /// `None`: the default one, if it is free.
+    /// `None`: the default port, if it is free.
     pub port: Option<u16>,
     pub default_port: u16,
     pub tls: Option<&'a TlsConfig>,
     pub websocket: Option<&'a WebsocketConfig>,
-    /// What clients that use WebSocket have to be told, the best first.
+    /// WebSocket subprotocols to accept, in order of preference.
     pub subprotocols: &'static [&'static str],
 }
 
-/// A front could not start.
+/// A frontend could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("cannot listen for {protocol} clients on {host}:{port}: {source}")]
@@ -41,19 +41,19 @@ pub enum StartError {
     Security(#[from] mainstem_net::security::SecurityError),
 }
 
-/// Bound sockets that nobody is accepted on yet.
+/// Bound sockets that are not accepting yet.
 pub struct Bound {
     clients: Vec<Listener>,
     security: SharedSecurity,
     websocket: Option<(Listener, SharedSecurity)>,
 }
 
-/// Where the listeners ended up.
+/// The addresses that the listeners are bound to.
 #[derive(Clone, Debug, Default)]
 pub struct Listening {
     pub client: Option<SocketAddr>,
     pub websocket: Option<SocketAddr>,
-    /// The `tls.plaintext_port` of each.
+    /// The `tls.plaintext_port` addresses of the two listeners.
     pub plaintext: Option<SocketAddr>,
     pub websocket_plaintext: Option<SocketAddr>,
 }
@@ -69,24 +69,25 @@ impl Listening {
     }
 }
 
-/// Sockets that clients are accepted on.
+/// Listeners that are accepting clients.
 pub struct OpenPorts {
     security: SharedSecurity,
     websocket: Option<SharedSecurity>,
     accepting: Accepting,
 }
 
-/// New certificates, loaded.
+/// Loaded TLS and WebSocket settings for both listeners.
 pub struct Securities {
     clients: Security,
     websocket: Option<Security>,
 }
 
 impl Ports<'_> {
-    /// Binds all sockets. `is_public`: anybody may come in. `None`: the port that nobody asked for is taken.
+    /// Binds all sockets. `is_public` means that anonymous access is allowed. Returns `None` if no address is configured and the
+    /// default port cannot be bound.
     ///
     /// # Errors
-    /// A configured address is taken or not ours; a certificate cannot be used.
+    /// A configured address is in use or not local, or a certificate is unusable.
     pub fn bind(&self, is_public: bool, places: &Arc<Semaphore>) -> Result<Option<Bound>, StartError> {
         let port = self.port.unwrap_or(self.default_port);
         let (host, other) = match (self.host, is_public) {
@@ -108,7 +109,7 @@ impl Ports<'_> {
             first => first?,
         };
         let plaintext = first.plaintext_addr().map(|addr| addr.port());
-        // A machine without IPv6 has no such address.
+        // Binding `::1` fails on a machine without IPv6, which is fine.
         let other = other.and_then(|host| self.listen(host, first.local_addr().port(), plaintext).ok());
         let securities = self.securities()?;
         let websocket = match (self.websocket, securities.websocket) {
@@ -146,7 +147,7 @@ impl Ports<'_> {
     /// Loads the certificates.
     ///
     /// # Errors
-    /// One cannot be used.
+    /// A certificate is unusable.
     pub fn securities(&self) -> Result<Securities, StartError> {
         let websocket = self.websocket.map(|websocket| {
             let mut security = Security::with_websocket(websocket)?;
@@ -173,13 +174,13 @@ impl Bound {
         )
     }
 
-    /// Accepts connections. Call it on the runtime that runs handshakes, after the workers have started.
+    /// Starts accepting connections. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn open<S: Session<Greeting = ()>>(self, front: &Arc<S::Front>) -> OpenPorts {
         let front = Arc::clone(front);
         self.open_to(move |accepted| hand_over::<S>(&front, accepted))
     }
 
-    /// The same for a front that serves its connections itself: `sink` gets each, and must not block.
+    /// Like [`open`](Self::open), for a frontend that does not use workers. `sink` receives each connection and must not block.
     pub fn open_to(self, sink: impl Fn(Accepted<()>) + Clone + Send + Sync + 'static) -> OpenPorts {
         let mut accepting = Accepting::default();
         for listener in self.clients {
@@ -198,12 +199,12 @@ impl Bound {
 }
 
 impl OpenPorts {
-    /// No new connections from now on.
+    /// Stops accepting connections.
     pub async fn stop(&mut self) {
         self.accepting.stop().await;
     }
 
-    /// Shows new certificates to those who connect from now on.
+    /// Applies new certificates to future connections.
     pub fn renew(&self, securities: Securities) {
         self.security.store(Arc::new(securities.clients));
         if let (Some(shared), Some(websocket)) = (&self.websocket, securities.websocket) {

@@ -1,4 +1,4 @@
-//! The life of a front with ports of its own: bound, open, reloaded, drained.
+//! Lifecycle of a frontend that has its own ports: bind, open, reload, drain.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,25 +7,25 @@ use tokio::sync::Semaphore;
 
 use crate::ports::{Bound, Listening, OpenPorts, Ports, Securities, StartError};
 
-/// What a front does at each step.
+/// A frontend's lifecycle hooks.
 pub trait Served: Send + Sync + 'static {
     type Config: Clone;
 
-    /// Where it is to listen; `None`: nowhere.
+    /// The listener configuration; `None` if the frontend should not listen.
     fn ports(config: &Self::Config) -> Option<Ports<'_>>;
 
-    /// Accepts connections.
+    /// Starts accepting connections.
     fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts;
 
-    /// Puts a new configuration in force, and re-checks connections. Clients whose user is gone or changed are cut;
-    /// the others get their new permissions.
+    /// Applies a new configuration and re-checks connections. Clients whose user was removed or changed are disconnected; the
+    /// others get their new permissions.
     fn reload(&self, config: Self::Config) -> impl Future<Output = ()>;
 
-    /// Tells clients to go, and waits until they have, for `timeout` at most.
+    /// Disconnects all clients, and waits up to `timeout` for them to close.
     fn end_clients(self: &Arc<Self>, timeout: Duration) -> impl Future<Output = ()>;
 }
 
-/// A front and its ports, if it has any.
+/// A frontend and its listeners, if it has any.
 pub struct Serving<F> {
     pub front: Arc<F>,
     bound: Option<Bound>,
@@ -52,10 +52,10 @@ impl<F: Served> Serving<F> {
         }
     }
 
-    /// Binds its sockets, as [`Ports::bind`] does.
+    /// Binds the sockets with [`Ports::bind`].
     ///
     /// # Errors
-    /// A configured address is taken or not ours; a certificate cannot be used.
+    /// A configured address is in use or not local, or a certificate is unusable.
     pub fn bind(
         &mut self,
         config: &F::Config,
@@ -69,7 +69,7 @@ impl<F: Served> Serving<F> {
         Ok(())
     }
 
-    /// Accepts connections on what is bound. Call it on the runtime that runs handshakes, after the workers have started.
+    /// Starts accepting on the bound sockets. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn open(&mut self) -> &Listening {
         if let Some(bound) = self.bound.take() {
             self.listening = bound.listening();
@@ -82,10 +82,10 @@ impl<F: Served> Serving<F> {
         self.listening.clone()
     }
 
-    /// Makes ready what a new configuration needs.
+    /// Loads the certificates of a new configuration without applying it.
     ///
     /// # Errors
-    /// A certificate cannot be used.
+    /// A certificate is unusable.
     pub fn renew(&self, config: &F::Config) -> Result<Renewed<F>, StartError> {
         let ports = F::ports(config).filter(|_| self.open.is_some());
         Ok(Renewed {
@@ -94,7 +94,7 @@ impl<F: Served> Serving<F> {
         })
     }
 
-    /// Shows the new certificates, and has the front [reload](Served::reload).
+    /// Applies the new certificates and [reloads](FrontLifecycle::reload) the frontend.
     pub async fn reload(&self, renewed: Renewed<F>) {
         if let (Some(open), Some(securities)) = (&self.open, renewed.securities) {
             open.renew(securities);
@@ -115,7 +115,7 @@ impl<F: Served> Serving<F> {
             return;
         };
         open.stop().await;
-        // Ports that the system chose stay the same.
+        // Keep the ports that the system assigned.
         let mut websocket = ports.websocket.cloned();
         if let (Some(websocket), Some(addr)) = (&mut websocket, self.listening.websocket) {
             websocket.listen.port = addr.port();
@@ -147,7 +147,7 @@ impl<F: Served> Serving<F> {
         }
     }
 
-    /// Takes no new clients, and [ends](Served::end_clients) those that it has.
+    /// Stops accepting and [disconnects](FrontLifecycle::disconnect_clients) all clients.
     pub async fn drain(&mut self, timeout: Duration) {
         if let Some(open) = &mut self.open {
             open.stop().await;

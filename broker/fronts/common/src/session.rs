@@ -1,4 +1,4 @@
-//! What a protocol has to say for its connections to be served.
+//! The traits that a protocol implements to have its connections served.
 
 use std::io::IoSlice;
 use std::rc::Rc;
@@ -13,21 +13,20 @@ use mainstem_core::{Conn, Cut, Encoder, Node, Picked, Run};
 
 use crate::connection::Connection;
 
-/// What all connections of a front share.
+/// State shared by all connections of a frontend.
 pub trait Front: Send + Sync + 'static {
     fn node(&self) -> &Arc<Node>;
 
-    /// Its connections.
     fn open(&self) -> &Open;
 
-    /// How long a client may take nothing of what it is sent.
+    /// How long a write may stay blocked before the client is disconnected.
     fn write_deadline(&self) -> Duration;
 
-    /// A publisher is held back.
+    /// Called when backpressure pauses a publisher.
     fn stalled(&self);
 }
 
-/// How many connections a front has, those on their way to a worker among them.
+/// A frontend's number of connections, including those not yet handed to a worker.
 #[derive(Debug, Default)]
 pub struct Open(AtomicUsize);
 
@@ -45,40 +44,40 @@ impl Open {
     }
 }
 
-/// Why a connection ends, in the front's words.
+/// A protocol-specific reason for closing a connection.
 pub trait Close: Clone + Send + From<Ended> + From<Exhausted> + 'static {
-    /// The client is still there, and reads what it is told last.
+    /// Whether the client is still connected and should be able to read the final message.
     fn is_heard(&self) -> bool;
 
-    /// The client did not keep up: it is told nothing more.
+    /// Whether the client fell behind. If so, pending output is not flushed.
     fn is_slow_consumer(&self) -> bool;
 
-    /// A later reason counts in the place of this one if it hears less.
+    /// How much pending input to process before closing. A later reason replaces this one if it drains less.
     fn hearing(&self) -> Hearing {
         Hearing::Nothing
     }
 
-    /// WebSocket's close code (RFC 6455, section 7.4.1), and the words that go with it.
+    /// The WebSocket close code (RFC 6455, section 7.4.1) and reason text.
     fn websocket(&self) -> (u16, &'static str);
 }
 
-/// What is still handled of that which a client has sent when its connection ends: it may have said good-bye.
+/// How much already received input is processed when a connection closes. That input may contain a graceful disconnect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hearing {
     Nothing,
-    /// As far as its session has to wait for nothing.
+    /// Process input until the session would have to wait.
     AtOnce,
     Patiently,
 }
 
-/// Ends that every front knows.
+/// Close reasons common to all frontends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// The client closed the connection.
     Closed,
     Read(String),
     Write(String),
-    /// More than the bound waits for the client.
+    /// The client's pending output exceeded the limit.
     Behind {
         pending_bytes: usize,
     },
@@ -92,46 +91,46 @@ impl From<Cut> for Ended {
     }
 }
 
-/// How far a buffer was understood.
+/// Result of parsing a buffer.
 pub struct Progress {
-    /// Bytes that are done with.
+    /// Bytes consumed.
     pub used: usize,
-    /// Bytes, from there, that the next command needs at least.
+    /// Minimum size of the next command, counted from `used`.
     pub needs: usize,
 }
 
-/// The protocol of one connection: bytes in, effects out. No IO.
+/// The sans-I/O protocol state of one connection.
 pub trait Session: Sized + 'static {
     type Front: Front;
     type Close: Close;
-    /// What was said to a client before its handshakes.
+    /// State created with the greeting that was sent before the TLS handshake.
     type Greeting: Send + 'static;
-    /// What the front has on each worker.
+    /// The frontend's per-worker state.
     type Own: Default + 'static;
 
     fn new(front: &Arc<Self::Front>, greeting: Option<Self::Greeting>) -> Self;
 
-    /// The number that a greeting gave to the connection.
+    /// The connection ID that the greeting announced, if any.
     fn greeted_id(_greeting: &Self::Greeting) -> Option<u64> {
         None
     }
 
-    /// How deliveries are written at first.
+    /// The initial encoder for deliveries.
     fn encoder() -> &'static dyn Encoder;
 
-    /// What stands before a connection's number in the log.
+    /// The prefix of the connection ID in log lines.
     fn kind(is_websocket: bool) -> &'static str;
 
-    /// What log lines say of a client that is let in; empty: nothing yet.
+    /// The client's identity for log lines; empty until it is authenticated.
     fn label(&self) -> String;
 
-    /// The connection begins.
+    /// Called when the connection starts.
     fn open(connection: &Connection<Self>, conn: &Rc<Conn>, greeted: bool);
 
-    /// Handles all whole commands of `data`. `shared` is the same buffer where it is reference-counted.
+    /// Processes all complete commands in `data`. `shared` is the same buffer, if it is reference-counted.
     ///
     /// # Errors
-    /// The connection has to end.
+    /// The connection must be closed.
     fn process(
         connection: &Connection<Self>,
         conn: &Rc<Conn>,
@@ -144,22 +143,22 @@ pub trait Session: Sized + 'static {
         0
     }
 
-    /// Commands have to wait.
+    /// Whether command processing is paused.
     fn is_paused(&self) -> bool;
 
-    /// Waits for what paused the session.
+    /// Polls for the event that ends the pause.
     fn poll_resume(connection: &Connection<Self>, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()>;
 
-    /// A time that was scheduled for the connection has come; which one is seen by looking.
+    /// Called when a timer of this connection fires. The session checks its deadlines to find out which.
     fn on_timer(connection: &Connection<Self>, conn: &Rc<Conn>);
 
-    /// Appends the last words to the client.
+    /// Appends the final message to the client, such as an error.
     fn farewell(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
 
-    /// The connection has ended: log, count, remember.
+    /// Called after the connection has closed, for logging and statistics.
     fn closed(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
 
-    /// Nobody was there for a message that the connection published with a reply subject.
+    /// Called when a message that this connection published with a reply subject had no subscribers.
     fn no_responders(_connection: &Connection<Self>, _conn: &Rc<Conn>, _subject: &[u8], _reply: &[u8]) {}
 
     /// As [`ConnIo::pick`](mainstem_core::ConnIo::pick).
@@ -173,13 +172,13 @@ pub trait Session: Sized + 'static {
         Picked::All
     }
 
-    /// So many bytes of `slices` were written. Nothing may be delivered meanwhile.
+    /// Called after `count` bytes of `slices` were written. Must not deliver messages.
     #[inline]
     fn sent(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
 
-    /// The same where the log takes such lines.
+    /// Like [`sent`](Self::sent), but called only if trace logging is enabled.
     fn wrote(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
 
-    /// A subscription has ended, and the log takes such lines.
+    /// Called when a subscription ends, if trace logging is enabled.
     fn unsubscribed(_connection: &Connection<Self>, _id: &[u8]) {}
 }

@@ -8,10 +8,10 @@ use mainstem_core::Conn;
 
 use crate::{Connection, Session};
 
-/// What is done when a step is over.
+/// Runs on the connection's worker when a [`Step`] completes.
 pub type Then<S> = Box<dyn FnOnce(&Connection<S>, &Rc<Conn>) -> Result<(), <S as Session>::Close>>;
 
-/// Something that is done elsewhere, before the next frame has its turn.
+/// Asynchronous work that pauses the connection's frames until it completes.
 pub struct Step<S: Session>(Pin<Box<dyn Future<Output = Then<S>>>>);
 
 impl<S: Session> Step<S> {
@@ -41,7 +41,7 @@ impl<S: Session> Connection<S> {
             let mut session = self.session.borrow_mut();
             let slot = slot(&mut session);
             let Some(step) = slot else {
-                // Whoever answers the client wakes the connection.
+                // The code that clears the condition wakes the connection.
                 return if session.is_paused() {
                     Poll::Pending
                 } else {

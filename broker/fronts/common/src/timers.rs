@@ -1,4 +1,4 @@
-//! When to look at a connection again: one heap and one task a worker, whatever the number of connections.
+//! Connection timers: one heap and one task per worker, regardless of the number of connections.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use tokio::sync::Notify;
 
-/// Times and the connections to look at then. A connection may stand in it more than once: looking is harmless.
+/// A heap of deadlines and connection IDs. A connection may appear more than once, since a spurious check is harmless.
 #[derive(Default)]
 pub struct Timers {
     heap: RefCell<BinaryHeap<Reverse<(Instant, u64)>>>,
@@ -15,7 +15,7 @@ pub struct Timers {
 }
 
 impl Timers {
-    /// Look at connection `conn` at `at`.
+    /// Schedules a timer for connection `conn`.
     pub fn schedule(&self, at: Instant, conn: u64) {
         let mut heap = self.heap.borrow_mut();
         let is_first = heap.peek().is_none_or(|Reverse((first, _))| at < *first);
@@ -25,7 +25,7 @@ impl Timers {
         }
     }
 
-    /// The next connection whose time has come; waits for it.
+    /// Waits for the next timer to expire and returns its connection ID.
     pub async fn next(&self) -> u64 {
         loop {
             let first = self.heap.borrow().peek().map(|Reverse((at, _))| *at);

@@ -17,10 +17,10 @@ use serde::de::DeserializeOwned;
 use crate::Gateway;
 use crate::error::{Error, Result};
 
-/// What `curl -d` sends unless it is told otherwise.
+/// The default content type of `curl -d`.
 const FORM: &str = "application/x-www-form-urlencoded";
 pub(crate) const HEADER_PREFIX: &str = "x-header-";
-/// The JSON bodies are declarations and lists of handles.
+/// Size limit of a JSON body. These are only declarations and lists of handles.
 const MAX_JSON_BYTES: usize = 256 << 10;
 
 pub(crate) struct Call {
@@ -28,7 +28,7 @@ pub(crate) struct Call {
     pub(crate) caller: Caller,
     pub(crate) head: request::Parts,
     pub(crate) body: Bytes,
-    /// Covers the parsed body until the request ends.
+    /// Memory charged for the parsed body, held until the request ends.
     parsed: OnceLock<Charge>,
 }
 
@@ -41,7 +41,7 @@ impl FromRequest<Arc<Gateway>> for Call {
         let caller = Caller::from_request_parts(&mut head, gateway)
             .await
             .map_err(|status| Error::new(status, "authentication required"))?;
-        // The server has already read and bounded it.
+        // The server has already read the body and enforced its size limit.
         let body = axum::body::to_bytes(body, usize::MAX)
             .await
             .map_err(|error| Error::invalid(error.to_string()))?;
@@ -133,7 +133,7 @@ impl Call {
         Ok(headers)
     }
 
-    /// For protocols in which the content type is a header.
+    /// Returns the user headers plus `content-type`, for protocols that carry the content type as a header.
     pub(crate) fn headers_with_content_type(&self) -> Result<Headers> {
         let mut headers = self.user_headers()?;
         headers.extend(
@@ -154,7 +154,7 @@ impl Call {
                 .is_some_and(|streams| streams.node_ids().contains(&node))
     }
 
-    /// Has another node answer this request.
+    /// Forwards this request to `node` and returns its response.
     pub(crate) async fn forward(&self, node: u64) -> Result {
         Ok(self
             .caller

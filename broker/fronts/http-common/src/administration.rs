@@ -1,5 +1,5 @@
-//! What the administration APIs require of every request, beyond the other APIs: a role, stricter origin checks, and an audit
-//! entry for anything but a read.
+//! Additional request handling for the administration APIs: a role check, stricter origin checks, and an audit entry for every
+//! request except reads.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -20,11 +20,11 @@ use crate::login::Client;
 use crate::{body, origin};
 
 pub const SESSION_COOKIE: &str = "mainstem_session";
-/// A foreign page cannot send this header without a CORS preflight.
+/// CSRF protection: a cross-origin page cannot send this header without a CORS preflight.
 const CSRF_HEADER: &str = "x-mainstem-console";
-/// Other paths are static pages.
+/// Path prefix of API routes. All other paths are static pages.
 const API_PREFIX: &str = "/api/";
-/// The body limit of a login, and of a request that its role does not allow.
+/// Body size limit for logins, and for requests that the caller's role does not allow.
 const MAX_UNAUTHORIZED_BODY_BYTES: usize = 16 << 10;
 
 pub(crate) const HEADERS: [(HeaderName, &str); 4] = [
@@ -43,11 +43,11 @@ pub(crate) const HEADERS: [(HeaderName, &str); 4] = [
 
 /// The login sessions of an [`App`].
 pub trait Sessions: Send + Sync {
-    /// `None`: the session has ended, or never existed.
+    /// Returns the principal of a session token, or `None` if the session has ended or never existed.
     fn resume<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Option<Principal>, Rejection>>;
 }
 
-/// An extension of requests to [public](App::public) paths, whose handlers write their own audit entries.
+/// Request extension for [public](App::public) paths, whose handlers write their own audit entries.
 #[derive(Clone)]
 pub struct Visitor {
     pub peer: SocketAddr,
@@ -55,7 +55,7 @@ pub struct Visitor {
     pub config: Arc<HttpConfig>,
 }
 
-/// An extension of requests that a session authenticates.
+/// Request extension that marks authentication by session cookie.
 #[derive(Clone, Copy)]
 pub struct LoggedIn;
 
@@ -196,7 +196,8 @@ async fn serve(
     }
     let body = match actor.require((app.body_role)(&head)) {
         Ok(()) => buffer(&mut caller, config, app, &head, body, &mut charge).await?,
-        // A small body still reaches the handler, which decides, and names the action and its target in the audit log.
+        // A small body still reaches the handler, which checks the role itself and records the action and its target in the
+        // audit log.
         Err(denied) => {
             match buffer(&mut caller, &unauthorized(config), app, &head, body, &mut charge).await {
                 Err(rejection) if rejection.status == StatusCode::PAYLOAD_TOO_LARGE => {

@@ -27,11 +27,11 @@ pub struct App {
     pub public: &'static [&'static str],
     /// Whether the handler reads and bounds this request's body itself. Other bodies are buffered before it runs.
     pub streams_body: fn(&request::Parts) -> bool,
-    /// Whether the request takes messages, which would be lost or delayed if its client had gone.
+    /// Whether the request consumes messages, which would be lost or delayed if the client has disconnected.
     pub consumes: fn(&Request) -> bool,
     /// Administration APIs only: the role that a request needs before a large body is read.
     pub body_role: fn(&request::Parts) -> Role,
-    /// Only an administration API can have them.
+    /// Login sessions; administration APIs only.
     pub sessions: Option<Arc<dyn Sessions>>,
 }
 
@@ -75,7 +75,7 @@ impl IntoResponse for Rejection {
 impl App {
     pub fn new(router: Router, error: fn(Rejection) -> Response) -> Self {
         Self {
-            // Without `with_state`, axum would build a handler's service anew for each request.
+            // Without `with_state`, axum would rebuild a handler's service for each request.
             router: router.layer(DefaultBodyLimit::disable()).with_state(()),
             error,
             public: &[],
@@ -98,7 +98,7 @@ impl App {
         if status.as_u16() < 400 || media_type(response.headers()).is_some_and(|kind| kind != "text/plain") {
             return response;
         }
-        // A plain error is a `Rejection` or one of axum's own.
+        // A plain-text error comes from a `Rejection` or from axum itself. Convert it to the API's format.
         let (mut head, body) = response.into_parts();
         let message = match axum::body::to_bytes(body, usize::MAX).await {
             Ok(text) if !text.is_empty() => String::from_utf8_lossy(&text).into_owned(),

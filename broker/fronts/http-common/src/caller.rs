@@ -56,7 +56,7 @@ impl Caller {
     /// Waits for a reload, and renews the principal. Cancel safe.
     ///
     /// # Errors
-    /// The response must end: as [`refresh`](Self::refresh), or the node is draining.
+    /// [`refresh`](Self::refresh) fails, or the node is draining. The response must then end.
     pub async fn changed(&mut self) -> Result<(), Rejection> {
         self.lifecycle.reloaded().await?;
         self.refresh()
@@ -66,15 +66,16 @@ impl Caller {
         self.front.config.load_full()
     }
 
-    /// An empty share of the node's request memory.
+    /// Creates an empty charge against the node's request memory budget.
     pub fn charge(&self) -> Charge {
         self.front.node.budget.charge()
     }
 
-    /// The next chunk of a [streamed](crate::App::streams_body) body. `charge` covers what the handler has buffered.
+    /// Reads the next chunk of a [streamed](crate::App::streams_body) body. `charge` covers the bytes that the handler has
+    /// buffered.
     ///
     /// # Errors
-    /// The body is malformed or idle, memory is exhausted, or as [`changed`](Self::changed). A drain lets a body of known
+    /// The body is malformed or idle, memory is exhausted, or [`changed`](Self::changed) fails. A drain lets a body of known
     /// length finish.
     pub async fn next_chunk(
         &mut self,

@@ -15,7 +15,7 @@ pub enum Api {
 }
 
 impl Api {
-    /// In the order of their discriminants.
+    /// All APIs, in the order of their discriminants.
     pub const ALL: [Self; 5] = [
         Self::Gateway,
         Self::RestProxy,
@@ -24,7 +24,7 @@ impl Api {
         Self::Management,
     ];
 
-    /// Whether its users need a role.
+    /// Whether the API requires an administrative role.
     pub fn is_administrative(self) -> bool {
         matches!(self, Self::Console | Self::Management)
     }
@@ -78,9 +78,9 @@ pub struct HttpConfig {
     pub allowed_origins: Vec<String>,
     /// Public DNS names under which anonymous plaintext requests are accepted. `*` matches any prefix.
     pub allowed_hosts: Vec<String>,
-    /// For a connection's first request head, and for each request body.
+    /// Timeout for a connection's first request head, and for each request body.
     pub read_timeout_ms: u64,
-    /// Between requests.
+    /// Timeout between requests.
     pub idle_timeout_ms: u64,
     pub write_deadline_ms: u64,
     /// REST proxy only: an unused consumer instance is deleted after this time.

@@ -37,9 +37,9 @@ use crate::{administration, body, origin};
 
 /// Bounds a request head, and hyper's read and write buffers.
 const BUFFER_BYTES: usize = 64 << 10;
-/// How long the current response may take once its connection has to close, except in a drain.
+/// Time allowed for the current response once its connection must close, except during a drain.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
-/// How long a closing connection waits for a first request that is on its way, or to write a last status.
+/// How long a closing connection waits for a first request that is still in transit, or to write a final status.
 const LAST_CHANCE: Duration = Duration::from_millis(100);
 /// How long a request that consumes nothing may run before its half-closed connection is probed.
 const PROBE_DELAY: Duration = Duration::from_secs(2);
@@ -145,7 +145,7 @@ async fn serve(
     }
 }
 
-/// `cutoff` means that the connection is about to close, so the request must be answered now.
+/// Handles one request. `cutoff` is notified when the connection is about to close, and forces an immediate response.
 async fn respond(
     client: &Client,
     socket: &Socket,
@@ -286,7 +286,7 @@ pub(crate) async fn buffer(
         ));
     }
     if head.method == Method::GET {
-        // A response cannot be refused once it has consumed messages, so room is checked beforehand.
+        // A response cannot be refused once it has consumed messages, so check the memory budget beforehand.
         charge.set(2 * BUFFER_BYTES);
         if !charge.has_room() {
             return Err(NoRoom::Exhausted.into());
@@ -295,7 +295,7 @@ pub(crate) async fn buffer(
     }
     if !body.is_end_stream() && !(app.streams_body)(head) {
         let bytes = body::read(body, config, charge).await?;
-        // The other APIs parse into bounded types, or charge the parts that they do not.
+        // The other APIs parse into bounded types, or charge for their unbounded parts themselves.
         if config.api.is_administrative() {
             charge_json(charge, &bytes)?;
         }

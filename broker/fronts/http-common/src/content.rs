@@ -15,7 +15,7 @@ pub fn media_type(headers: &HeaderMap) -> Option<String> {
     Some(value.split(';').next()?.trim().to_ascii_lowercase())
 }
 
-/// The offered type that `Accept` ranks highest; of equals, the first.
+/// Returns the offered media type that `Accept` ranks highest. Ties go to the first offered.
 pub fn negotiate<'a>(headers: &HeaderMap, offered: &[&'a str]) -> Option<&'a str> {
     let ranges = || {
         let values = headers
@@ -49,6 +49,8 @@ fn rank(range: &str, offer: &str) -> Option<(u8, u16)> {
     Some((specificity, (quality.unwrap_or(1.0) * 1000.0) as u16))
 }
 
+/// Parses a JSON request body.
+///
 /// # Errors
 /// 400 if the body is malformed or nested too deeply, 422 if it has the wrong shape.
 pub fn json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Rejection> {
@@ -80,7 +82,8 @@ pub struct JsonScanner {
 }
 
 impl JsonScanner {
-    /// Continues in `text`, which extends that of the last call. Once the value is complete, returns its length and resets.
+    /// Resumes scanning. `text` must start with the text of the previous call. Once the value is complete, returns its length
+    /// and resets.
     ///
     /// # Errors
     /// The value is nested too deeply.

@@ -1,4 +1,4 @@
-//! What server-sent events need from the connection layer.
+//! Connection-level support for server-sent events.
 
 use std::task::Poll;
 
@@ -47,8 +47,8 @@ impl EventRequest {
         }
     }
 
-    /// An `EventSource` gives up for good after any status but 200, and reconnects after the end of a stream. So a temporary
-    /// failure becomes a stream of one event, whose data is the error's single line of JSON.
+    /// Converts a temporary failure into an event stream with one `error` event, whose data is the error's single line of JSON.
+    /// An `EventSource` stops permanently after any status but 200, whereas it reconnects when a stream ends.
     fn error_event(self, failure: Response) -> Response {
         let (mut head, error) = failure.into_parts();
         head.status = StatusCode::OK;
@@ -68,7 +68,8 @@ impl EventRequest {
     }
 }
 
-/// Sends a comment when the client's input ends: a client that has gone answers it with a reset. Chunks are whole events.
+/// Sends an SSE comment when the client half-closes; a disconnected client responds with a TCP reset. This is safe because each
+/// chunk is a complete event.
 fn probe_on_half_close(events: Body, socket: Socket) -> Body {
     let mut events = events.into_data_stream();
     let mut socket = Some(socket);

@@ -19,9 +19,9 @@ use crate::connection;
 use crate::forward::Relay;
 use crate::metrics::Counts;
 
-/// Administrative changes that run at once. Further ones wait.
+/// Maximum number of concurrent administrative changes. Further changes wait.
 const MAX_CHANGES: usize = 256;
-/// The last epoch. Connections and responses that start in it end as early as the others.
+/// The epoch value during a drain. Connections and responses that start in this epoch also end immediately.
 const DRAINING: u64 = u64::MAX;
 
 pub struct Front {
@@ -33,15 +33,15 @@ pub struct Front {
     pub(crate) counts: Counts,
     pub registry: Arc<Registry>,
     pub(crate) changes: Arc<Semaphore>,
-    /// Each open connection holds a receiver. A value means that the time for a drain is over.
+    /// Each open connection holds a receiver. Sending a value signals that the drain timeout has expired.
     pub(crate) connections: watch::Sender<()>,
     /// Each request that another node has forwarded holds a receiver.
     pub(crate) forwarded: watch::Sender<()>,
-    /// Incremented to close all connections. Also signals each reload.
+    /// Incremented to close all connections. A reload notifies the receivers without changing the value.
     epoch: watch::Sender<u64>,
 }
 
-/// Tells a connection or a long response about reloads, and when to end.
+/// Notifies a connection or a long-running response of reloads, and of when it must end.
 #[derive(Clone)]
 pub(crate) struct Lifecycle {
     epoch: watch::Receiver<u64>,

@@ -38,8 +38,8 @@ impl From<AuthError> for Rejection {
 }
 
 impl Client {
-    /// Runs for every request, because a proxy may send several users' requests on one connection. The access layer
-    /// remembers verified passwords, so only a user's first request waits for a slow hash.
+    /// Authenticates one request. Runs for every request, because a proxy may send several users' requests on one connection.
+    /// The access layer caches verified passwords, so only a user's first request waits for a slow hash.
     pub(crate) async fn authenticate(
         &self,
         config: &HttpConfig,

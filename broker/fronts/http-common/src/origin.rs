@@ -1,4 +1,4 @@
-//! Keeps foreign web pages out: CORS, fetch metadata, and a `Host` check against DNS rebinding.
+//! Blocks requests from cross-origin web pages: CORS, fetch metadata, and a `Host` check against DNS rebinding.
 
 use std::net::IpAddr;
 
@@ -51,7 +51,8 @@ pub(crate) fn check_loopback(
     }
 }
 
-/// A page can point its own DNS name at the broker, and so become same-origin. TLS or a required login defeats that too.
+/// Guards against DNS rebinding, where a page points its own DNS name at the broker to become same-origin. TLS or a required
+/// login also prevents that attack.
 pub(crate) fn check_host(config: &HttpConfig, headers: &HeaderMap) -> Result<(), Rejection> {
     let host = host(headers);
     match !host.contains('.') || host.parse::<IpAddr>().is_ok() {
@@ -112,7 +113,8 @@ pub(crate) fn check_site(config: &HttpConfig, headers: &HeaderMap) -> Result<(),
             .zip(ours)
             .is_some_and(|(theirs, ours)| theirs.eq_ignore_ascii_case(ours))
     };
-    // The console's proxy may also rewrite `Host`. A foreign page can set neither header that is trusted instead.
+    // A proxy in front of the console may rewrite `Host`, so also trust `X-Forwarded-Host` and `Sec-Fetch-Site`. A cross-origin
+    // page cannot set either.
     let is_console = config.api == Api::Console;
     let is_own = |url: &str| is_host(url, "host") || (is_console && is_host(url, "x-forwarded-host"));
     let is_browser = || {
@@ -123,7 +125,8 @@ pub(crate) fn check_site(config: &HttpConfig, headers: &HeaderMap) -> Result<(),
         (Some("same-origin"), _) if is_console => true,
         (Some("same-origin" | "none") | None, Some(origin)) => is_own(origin),
         (Some(site), _) => matches!(site, "same-origin" | "none"),
-        // Browsers send neither header with a plaintext GET to an address such as 0.0.0.0. Those of two APIs consume messages.
+        // Browsers send neither header with a plaintext GET to an address such as 0.0.0.0. In the gateway and the REST proxy, a
+        // GET can consume messages.
         (None, None) => {
             !matches!(config.api, Api::Gateway | Api::RestProxy)
                 || !is_browser()
@@ -154,7 +157,7 @@ pub(crate) fn preflight(head: &request::Parts) -> Option<Response> {
     Some((StatusCode::NO_CONTENT, headers).into_response())
 }
 
-/// Lets an allowed origin read a response and all its headers.
+/// Adds the CORS headers that let an allowed origin read the response and all its headers.
 pub(crate) fn share(headers: &mut HeaderMap, origin: HeaderValue) {
     let names: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
     if let Ok(names) = HeaderValue::try_from(names.join(", ")) {

@@ -5,14 +5,14 @@ use mainstem_core::budget::{Charge, NoRoom};
 /// A nonempty object allocates at least one B-tree node.
 const OBJECT_BYTES: usize = 640;
 const ARRAY_BYTES: usize = 128;
-/// An element, key or member value, in a container that is half full.
+/// Estimated size of an element, key or member value, assuming a half-full container.
 const VALUE_BYTES: usize = 64;
-/// Handlers copy or convert what they have parsed.
+/// Multiplier for the copies and conversions that handlers make of parsed values.
 const COPIES: usize = 2;
 /// Smaller trees are not charged, so that only `max_body` limits a body that is mostly text.
 const FREE_BYTES: usize = 64 << 10;
 
-/// Sets `charge` to cover `text` and the `serde_json::Value` that it is about to become.
+/// Sets `charge` to cover `text` and the `serde_json::Value` that will be parsed from it.
 ///
 /// # Errors
 /// Other requests hold the memory, or the budget is too small.

@@ -1,7 +1,7 @@
 //! An accepted connection as a byte stream, with a deadline on blocked writes.
 //!
-//! The end of the input does not tell a client that has gone from one that has only closed its sending side and still waits for
-//! the response. Only a write does: the former answers it with a reset.
+//! End of input does not distinguish a disconnected client from one that has half-closed and still awaits the response. Only a
+//! write does: a disconnected client responds with a TCP reset.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
@@ -20,14 +20,14 @@ use tokio::time::{Sleep, sleep};
 /// The first byte of every response.
 const PROBE: &[u8] = b"H";
 
-/// All clones belong to the connection's task, because the socket wakes only one.
+/// A shared handle to the connection. All clones must stay in the connection's task, because the socket wakes only one task.
 #[derive(Clone)]
 pub(crate) struct Socket(Arc<Mutex<State>>);
 
 struct State {
     transport: Transport,
     registration: Arc<Registration>,
-    /// Bytes that were decrypted or read ahead, but not read yet.
+    /// Bytes that were decrypted or read ahead, but not yet passed to the reader.
     plain: Vec<u8>,
     is_closed: bool,
     has_failed: bool,
@@ -55,7 +55,7 @@ impl Socket {
         }))))
     }
 
-    /// Lets a client that is still sending read the last response.
+    /// Closes the connection, lingering so that a client that is still sending can read the last response.
     pub(crate) async fn close(self) {
         let closed = self.0.lock().transport.close(0, "");
         drop(self);
@@ -64,7 +64,7 @@ impl Socket {
         }
     }
 
-    /// Whether the client's input has ended. It does not look beyond bytes that have yet to be read.
+    /// Polls for the end of the client's input. Stays pending while buffered bytes are unread.
     pub(crate) fn poll_input_end(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
         if ready!(state.poll_fill::<512>(cx)).is_err() {
@@ -78,7 +78,7 @@ impl Socket {
         }
     }
 
-    /// Completes when the client is known to have gone.
+    /// Completes when the client is known to have disconnected.
     pub(crate) async fn reset(&self) {
         poll_fn(|cx| self.poll_input_end(cx)).await;
         if self.0.lock().has_failed {
@@ -118,7 +118,7 @@ impl State {
     }
 
     fn poll_probe(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // A blocked write belongs to the previous response, which is a probe itself.
+        // A blocked write belongs to the previous response, and already serves as a probe.
         if self.blocked.is_none() && ready!(self.transport.poll_writable(cx)).is_ok() {
             self.is_probed = self
                 .transport
@@ -192,7 +192,7 @@ impl AsyncWrite for Socket {
         let count = if std::mem::take(&mut this.is_probed) {
             PROBE.len()
         } else {
-            // Flushing first keeps a TLS write from taking no bytes, which hyper would treat as the end.
+            // Flush first, so that a TLS write never accepts zero bytes, which hyper would treat as a closed connection.
             ready!(this.poll_io(cx, |transport| {
                 transport.flush_wire().and_then(|()| transport.try_write(slices))
             }))?

@@ -1,7 +1,7 @@
-//! Reply subjects of deliveries, and what comes back on them.
+//! Ack subjects of deliveries, and the acknowledgement payloads sent to them.
 //!
-//! `$JS.ACK.<stream>.<consumer>.<delivered>.<stream seq>.<consumer seq>.<timestamp ns>.<pending>` is what deliveries
-//! carry. The newer form with a domain and an account's hash in front, and more tokens behind, is understood as well.
+//! Deliveries carry `$JS.ACK.<stream>.<consumer>.<delivered>.<stream seq>.<consumer seq>.<timestamp ns>.<pending>`. The newer
+//! form, with a leading domain and account hash and optional trailing tokens, is also accepted.
 
 use bytes::Bytes;
 use mainstem_streams::{Ack, AckKind, ConsumerRef, Delivery};
@@ -12,13 +12,13 @@ use super::pull;
 
 pub(crate) const PREFIX: &str = "$JS.ACK.";
 pub(crate) const FILTER: &str = "$JS.ACK.>";
-/// Said between nodes. Those of an older version take it for any `-NAK`.
+/// Payload of [`AckKind::Unseen`], used only between nodes. Older nodes treat it as a plain `-NAK`.
 const UNSEEN: &str = "-NAK unseen";
-/// Tokens of the two forms behind the prefix.
+/// Number of tokens after the prefix, in each of the two forms.
 const TOKENS: usize = 7;
 const TOKENS_WITH_DOMAIN: usize = 9;
 
-/// A delivery, as its reply subject names it.
+/// The fields of an ack subject that identify a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AckSubject<'a> {
     pub(crate) stream: &'a str,
@@ -39,7 +39,7 @@ impl<'a> AckSubject<'a> {
         };
         let mut tokens = subject.split('.').skip(skipped);
         let (stream, consumer) = (tokens.next()?, tokens.next()?);
-        // As in nats-server: what is no number is one that nothing has.
+        // As in nats-server, a non-numeric token becomes a number that matches no delivery.
         let mut number = || Some(tokens.next()?.parse().unwrap_or(u64::MAX));
         Some(Self {
             stream,
@@ -51,16 +51,16 @@ impl<'a> AckSubject<'a> {
     }
 }
 
-/// The reply subjects of one consumer's deliveries, one after the other.
+/// Builds the ack subjects of one consumer's deliveries in a reused buffer.
 pub(crate) struct Replies {
     subject: Vec<u8>,
     prefix_len: usize,
-    /// The time of the last one, with its digits: messages that were stored together have the same.
+    /// The last timestamp and its digits, cached because messages stored together share a timestamp.
     time: (u64, Vec<u8>),
 }
 
 impl Replies {
-    /// What a subject has behind its prefix, at most.
+    /// Maximum length of the five numeric tokens after the prefix.
     const NUMBERS_BYTES: usize = 5 * 21;
 
     pub(crate) fn of(consumer: &ConsumerRef) -> Self {
@@ -93,7 +93,7 @@ impl Replies {
     }
 }
 
-/// Appends a token.
+/// Appends a dot and the number.
 fn push_number(out: &mut Vec<u8>, number: u64) {
     out.push(b'.');
     match number {
@@ -102,7 +102,7 @@ fn push_number(out: &mut Vec<u8>, number: u64) {
     }
 }
 
-/// The subject of an acknowledgement that came here already; [`AckSubject`] does not look at its last two numbers.
+/// Rebuilds the subject of a parsed acknowledgement, for forwarding. The last two tokens are 0, as [`AckSubject`] ignores them.
 pub(crate) fn subject(consumer: &ConsumerRef, ack: &Ack) -> String {
     let (stream, name) = (consumer.stream().name(), consumer.name());
     let Ack {
@@ -114,7 +114,7 @@ pub(crate) fn subject(consumer: &ConsumerRef, ack: &Ack) -> String {
     format!("{PREFIX}{stream}.{name}.{delivered}.{stream_seq}.{consumer_seq}.0.0")
 }
 
-/// The other direction of [`kind`].
+/// The inverse of [`parse_kind`].
 pub(crate) fn payload(kind: &AckKind) -> String {
     match kind {
         AckKind::Ack => "+ACK".to_owned(),
@@ -127,13 +127,13 @@ pub(crate) fn payload(kind: &AckKind) -> String {
     }
 }
 
-/// What an acknowledgement's payload says. The `reply` is where a pull in it is answered.
+/// Parses an acknowledgement's payload. `reply` is the reply subject for the pull request of a `+NXT`.
 pub(crate) fn kind(payload: &[u8], reply: &Bytes) -> AckKind {
     match payload {
         b"" | b"+ACK" | b"+OK" => AckKind::Ack,
         b"+WPI" => AckKind::Progress,
         _ if payload.starts_with(b"+NXT") => {
-            // A request that is none acknowledges all the same.
+            // A `+NXT` with an invalid pull request still acknowledges the message.
             match pull::parse(&payload[4..], reply.clone()) {
                 Ok(request) => AckKind::Next(request),
                 Err(_) => AckKind::Ack,
@@ -150,7 +150,7 @@ pub(crate) fn kind(payload: &[u8], reply: &Bytes) -> AckKind {
     }
 }
 
-/// The delay behind `-NAK`: JSON, or Go's text. Anything else is none.
+/// Parses the delay after `-NAK`, as JSON or a Go duration string. Anything else gives 0.
 fn nak_delay(argument: &[u8]) -> u64 {
     let argument = argument.trim_ascii();
     if argument.starts_with(b"{") {

@@ -1,4 +1,4 @@
-//! Requests that wait, and the tasks that work on them.
+//! Bounded queues of API requests, and the tasks that handle them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -17,41 +17,40 @@ use super::json::{self, info::Success};
 use super::subject::Op;
 use super::{API_LEVEL, JetStream, backup, direct, elsewhere, owner};
 
-/// Requests that wait at most, as nats-server.
+/// Maximum number of queued requests, as in nats-server.
 const QUEUE: usize = 10_000;
-/// Bytes of their bodies at most.
+/// Maximum total size of the bodies of queued and running requests.
 const QUEUE_BYTES: usize = 64 << 20;
-/// Requests that are worked on at once.
 const AT_ONCE: usize = 64;
-/// Tasks that answer direct gets. Those of one connection are answered in order.
+/// Number of tasks that serve direct gets. A connection always uses the same task, which keeps its responses in order.
 const DIRECT_TASKS: usize = 4;
-/// Direct gets whose answers go out together.
+/// Maximum number of direct gets whose responses are sent together.
 const DIRECT_BATCH: usize = 64;
 
-/// A request to the API.
+/// A JetStream API request.
 pub(crate) struct Request {
     pub(crate) account: Arc<Account>,
     pub(crate) source: Source,
     /// For the audit advisory. Known only on the node that the client is connected to.
     pub(crate) user: Option<Box<str>>,
-    /// The user to record on the consumer that it creates.
+    /// The user to record as the owner of a consumer that this request creates.
     pub(crate) owner: Option<Box<str>>,
-    /// Checks the stored messages and subjects of the response.
+    /// Checks the requester's permission to read the stored messages and subjects in the response.
     pub(crate) reader: Reader,
-    /// Behind the API's prefix.
+    /// The subject without the API prefix.
     pub(crate) subject: Box<str>,
-    /// Empty: nobody waits for the answer.
+    /// Empty if no response is expected.
     pub(crate) reply: Bytes,
     pub(crate) body: Bytes,
-    /// It wants a newer API than this one.
+    /// Whether the request requires a newer API level than this server supports.
     pub(crate) too_new: bool,
-    /// The account has JetStream.
+    /// Whether the account has JetStream.
     pub(crate) enabled: bool,
     pub(crate) counts: Arc<Counts>,
 }
 
 impl Request {
-    /// The stream that it is about; empty: none.
+    /// The name of the stream that the request addresses, or empty.
     pub(crate) fn stream(&self) -> &str {
         Op::parse(&self.subject)
             .and_then(|op| op.stream())
@@ -59,7 +58,7 @@ impl Request {
     }
 }
 
-/// How often an account used the API.
+/// API request and error counters.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     total: AtomicU64,
@@ -82,14 +81,14 @@ impl Counts {
     }
 }
 
-/// The queues.
+/// The API's request queues and node-wide counters.
 #[derive(Default)]
 pub(crate) struct Api {
-    /// `None` while nobody works on requests.
+    /// `None` while the handler tasks are not running.
     queues: ArcSwapOption<Queues>,
     waiting_bytes: AtomicUsize,
     inflight: AtomicU64,
-    /// Requests refused since the last advisory about that, and its time in seconds.
+    /// Requests refused since the last `API.LIMIT_REACHED` advisory, and that advisory's Unix time.
     refused: AtomicU64,
     refusals_announced_s: AtomicU64,
     counts: Counts,
@@ -101,12 +100,12 @@ struct Queues {
 }
 
 impl Api {
-    /// Has a request worked on; gives it back where too many wait.
+    /// Queues a request. Returns it if the queue is full or closed.
     pub(crate) fn queue(&self, request: Request) -> Option<Request> {
         self.send(request, |queues| &queues.requests)
     }
 
-    /// The same for a request that only reads a message.
+    /// Like [`Self::queue`], for a direct get.
     pub(crate) fn queue_direct(&self, request: Request) -> Option<Request> {
         let task = request.source.conn as usize % DIRECT_TASKS;
         self.send(request, |queues| &queues.direct[task])
@@ -128,37 +127,38 @@ impl Api {
         Some(refused.into_inner())
     }
 
-    /// A direct get is answered. As in nats-server it counts as no use of the API.
+    /// Releases a request's share of the queue limits. Direct gets call only this: as in nats-server, they do not count as API
+    /// requests.
     fn given(&self, request: &Request) {
         self.inflight.fetch_sub(1, Ordering::Relaxed);
         self.waiting_bytes
             .fetch_sub(request.body.len(), Ordering::Relaxed);
     }
 
-    /// A request is answered.
+    /// Releases a completed request and counts it.
     fn finished(&self, request: &Request, failed: bool) {
         self.given(request);
         self.counts.count(failed);
         request.counts.count(failed);
     }
 
-    /// Requests that wait or are worked on.
+    /// Number of queued and running requests.
     pub(crate) fn inflight(&self) -> u64 {
         self.inflight.load(Ordering::Relaxed)
     }
 
-    /// How often the API was used, by all accounts.
+    /// API counters summed over all accounts.
     pub(crate) fn stats(&self) -> ApiStats {
         self.counts.stats(self.inflight())
     }
 
-    /// Nothing more comes in; what waits is still worked on.
+    /// Stops accepting requests. Those already queued are still handled.
     pub(crate) fn close(&self) {
         self.queues.store(None);
     }
 }
 
-/// Starts the tasks.
+/// Creates the queues and spawns their handler tasks.
 pub(crate) fn start(jetstream: &Arc<JetStream>, runtime: &Handle) {
     let (requests, waiting) = mpsc::channel(QUEUE);
     runtime.spawn(work(Arc::clone(jetstream), waiting));
@@ -192,7 +192,7 @@ async fn work(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
                 request.owner = None;
             }
             let answer = elsewhere::answer(&jetstream, &request).await;
-            // Whoever has the answer may ask how many there were.
+            // Count before responding, so that the client's next request for the statistics includes this one.
             jetstream.api.finished(&request, answer.failed);
             if let Some(json) = answer.json.as_ref().filter(|_| !request.reply.is_empty()) {
                 jetstream.send(&request.account, &request.reply, b"", json);
@@ -213,7 +213,7 @@ async fn give(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
     }
 }
 
-/// Too many requests wait.
+/// Refuses a request with 429 because the queue is full, and publishes an advisory at most once per second.
 pub(crate) fn refuse_busy(jetstream: &Arc<JetStream>, request: &Request) {
     let (api, now_s) = (&jetstream.api, super::now_ns() / 1_000_000_000);
     api.refused.fetch_add(1, Ordering::Relaxed);

@@ -1,11 +1,12 @@
-//! Who asks a consumer for something: streams give it back where there is no such consumer, possibly much later.
+//! The origin of a request to a consumer. The stream service keeps it as opaque bytes, and returns it, possibly much later, if
+//! the consumer does not exist.
 
 use bytes::Bytes;
 use mainstem_core::Source;
 use mainstem_core::account::AccountId;
 use mainstem_record::{Reader, Truncated, Writer};
 
-/// What a source takes.
+/// Encoded size of a [`Source`].
 const SOURCE_BYTES: usize = 28;
 
 /// A connection, and the subject that it published its request to.
@@ -18,7 +19,7 @@ pub(crate) struct Asker<'a> {
 }
 
 impl<'a> Asker<'a> {
-    /// The reply subject and the asker as streams keep them: two parts of one allocation.
+    /// Encodes the reply subject and the requester for the stream service, as two slices of one allocation.
     pub(crate) fn pack(self, reply: &[u8]) -> (Bytes, Bytes) {
         let Source {
             account,
@@ -39,10 +40,10 @@ impl<'a> Asker<'a> {
         (both.slice(..reply.len()), both.slice(reply.len()..))
     }
 
-    /// The other direction of [`Asker::pack`].
+    /// The inverse of [`Requester::pack`].
     ///
     /// # Errors
-    /// Nothing was packed.
+    /// The input is empty or truncated.
     pub(crate) fn unpack(asker: &'a [u8]) -> Result<Self, Truncated> {
         let mut bytes = Reader::new(asker);
         let source = Source {

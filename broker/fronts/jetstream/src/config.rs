@@ -1,4 +1,4 @@
-//! Settings of JetStream's front.
+//! Configuration of the JetStream frontend.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -7,25 +7,25 @@ use serde::Serialize;
 
 use super::json::is_default;
 
-/// What clients are told, and which accounts are served. Limits are the streams' business.
+/// Settings that the frontend reports to clients, and the accounts that it serves. The stream service enforces the limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JetStreamConfig {
-    /// The domain, under whose name (`$JS.<domain>.API`) the API is served as well.
+    /// The JetStream domain. The API is also served under `$JS.<domain>.API`.
     pub domain: Option<Box<str>>,
-    /// Refuse requests with fields that are not known. nats-server's default is true.
+    /// Refuses requests with unknown fields. nats-server's default is true.
     pub strict: bool,
     pub accounts: Enabled,
-    /// Monitoring shows it.
+    /// Reported by monitoring.
     pub store_dir: PathBuf,
-    /// Bytes of memory streams at most.
+    /// Maximum total size of memory streams.
     pub max_memory_bytes: u64,
-    /// Bytes of file streams at most.
+    /// Maximum total size of file streams.
     pub max_store_bytes: u64,
-    /// Monitoring shows them.
+    /// Reported by monitoring, and enforced here for batches.
     pub limits: RequestLimits,
 }
 
-/// What a stream or a consumer may ask for. 0: no limit.
+/// Server-wide limits on stream and consumer configurations. 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RequestLimits {
     #[serde(skip_serializing_if = "is_default")]
@@ -45,7 +45,7 @@ pub struct RequestLimits {
     pub max_batch_timeout_ns: i64,
 }
 
-/// Which accounts have JetStream. The system account never has.
+/// The accounts that have JetStream. The system account never does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Enabled {
     #[default]

@@ -77,17 +77,15 @@ impl FrontContext {
         self.server_name.clone()
     }
 
-    /// Says that JetStream is served.
     pub(crate) fn set_jetstream(&self, jetstream: Arc<JetStream>) {
         self.jetstream.store(Some(jetstream));
     }
 
-    /// Says that it is not served any more.
     pub(crate) fn forget_jetstream(&self) {
         self.jetstream.store(None);
     }
 
-    /// JetStream, if it is served.
+    /// The JetStream service, if enabled.
     #[inline]
     pub fn jetstream(&self) -> Option<Arc<JetStream>> {
         self.jetstream.load_full()

@@ -1,4 +1,4 @@
-//! Direct gets: messages as they are, without JSON around them.
+//! Direct gets, which return stored messages as they are, without a JSON envelope.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,23 +18,23 @@ use super::json::time::Time;
 use super::json::{self, request::MessageGet};
 use super::subject::Op;
 
-/// Subjects at most of which the last message is given at once, as nats-server.
+/// Maximum number of subjects in a `multi_last` request, as in nats-server.
 const MAX_SUBJECTS: usize = 1024;
 
-/// Messages of one batch at most.
+/// Maximum number of messages in one batch.
 const MAX_BATCH: usize = 1 << 20;
 
-/// Bytes of one batch at most, and where the request has no limit: what nats-server lets wait for a client.
+/// Maximum and default size of one batch. Equals nats-server's limit on a client's pending bytes.
 const MAX_BATCH_BYTES: usize = 64 << 20;
 
-/// Bytes of answers that wait for each other at most.
+/// Buffered responses are flushed at this size.
 const TOGETHER_BYTES: usize = 1 << 20;
 
-/// How long, and how often, to wait for a worker that has not taken what it was sent.
+/// Interval and number of checks while waiting for a full worker inbox to drain.
 const PAUSE: Duration = Duration::from_millis(1);
 const PAUSES: usize = 100;
 
-/// Answers several requests; the answers to an account go out together.
+/// Answers several requests, sending consecutive responses for one account together.
 pub(crate) async fn answer(jetstream: &Arc<JetStream>, requests: &[Request]) {
     let mut outgoing = Outgoing {
         jetstream,
@@ -58,14 +58,14 @@ pub(crate) async fn answer(jetstream: &Arc<JetStream>, requests: &[Request]) {
     outgoing.send();
 }
 
-/// A stream, by its account and name.
+/// The account and stream that a request addresses.
 fn key(request: &Request) -> (&str, &str) {
     let stream = Op::parse(&request.subject).and_then(|op| op.stream());
     (&request.account.name, stream.unwrap_or_default())
 }
 
-/// Sees to it that what was acknowledged before is read here, once for all requests to a stream. Returns the streams for
-/// which nobody can say.
+/// Makes all previously acknowledged writes readable on this node, with one read barrier per stream. Returns the streams whose
+/// barrier failed because they have no reachable leader.
 async fn catch_up<'a>(jetstream: &JetStream, requests: &'a [Request]) -> HashSet<(&'a str, &'a str)> {
     let mut behind = HashSet::new();
     let Some(streams) = jetstream.streams().filter(|streams| streams.is_clustered()) else {
@@ -73,7 +73,7 @@ async fn catch_up<'a>(jetstream: &JetStream, requests: &'a [Request]) -> HashSet
     };
     let all: HashSet<_> = requests.iter().map(key).collect();
     let all: Vec<_> = all.into_iter().collect();
-    // All at once: one that nobody leads holds the others up for as long as an election takes, and no longer.
+    // Run the barriers concurrently, so that leaderless streams delay the batch by at most one election.
     let mut asked = JoinSet::new();
     for (place, (account, stream)) in all.iter().enumerate() {
         let (streams, account, stream) = (Arc::clone(&streams), (*account).to_owned(), (*stream).to_owned());
@@ -87,7 +87,7 @@ async fn catch_up<'a>(jetstream: &JetStream, requests: &'a [Request]) -> HashSet
     behind
 }
 
-/// Answers that wait for more of them.
+/// Responses buffered for one account, to be injected together.
 struct Outgoing<'a> {
     jetstream: &'a JetStream,
     waiting: Option<(Arc<Account>, Injection)>,
@@ -113,7 +113,7 @@ impl Outgoing<'_> {
         }
     }
 
-    /// Sends what has become much, and gives the workers time to take it.
+    /// Flushes the buffer if it has reached `FLUSH_BYTES`, then waits briefly if a worker's inbox is full.
     async fn make_room(&mut self) {
         let size_bytes = self
             .waiting
@@ -131,12 +131,12 @@ impl Outgoing<'_> {
     }
 }
 
-/// Why there is no message.
+/// The reason that a direct get returns no message.
 enum Refusal {
     Status(u16, &'static str),
     /// The requester may not read the message.
     Denied,
-    /// No stream that gives messages directly.
+    /// The stream does not exist or does not allow direct gets.
     Nobody,
 }
 
@@ -154,7 +154,7 @@ impl From<Error> for Refusal {
     }
 }
 
-/// Where answers go.
+/// Writes the responses to one request.
 struct Answer<'a, 'b> {
     outgoing: &'a mut Outgoing<'b>,
     request: &'a Request,
@@ -177,7 +177,7 @@ impl Answer<'_, '_> {
             Refusal::Status(code, text) => self.push(&Builder::status(*code, text).finish(), b""),
             Refusal::Denied => self.push(&super::status::denied(), b""),
             Refusal::Nobody => {
-                // Answers to one connection stay in order.
+                // Flush first, to keep a connection's responses in order.
                 self.outgoing.send();
                 let request = self.request;
                 let subject = format!("{}{}", super::subject::PREFIX, request.subject);
@@ -209,12 +209,12 @@ async fn give(jetstream: &JetStream, request: &Request, answer: &mut Answer<'_, 
 
 fn read(request: &Request) -> Result<MessageGet, Refusal> {
     let get = serde_json::from_slice(&request.body);
-    // The stricter reader knows that `null` is a field that is not there.
+    // The slower fallback parser treats `null` as an absent field.
     get.or_else(|_| json::read(&request.body, false))
         .map_err(|_| Refusal::Status(408, "Malformed Request"))
 }
 
-/// The subject says which; the request may only say how.
+/// Gets the last message of the subject in the API subject. The body may only set options, not select a message.
 async fn last(
     streams: &Streams,
     stream: &str,
@@ -320,7 +320,7 @@ async fn several(
     Ok(())
 }
 
-/// A limit of a request, where 0 is none.
+/// Caps a requested limit at `max`. Zero or less means `max`.
 fn limit(wanted: i64, most: usize) -> usize {
     match usize::try_from(wanted) {
         Ok(0) | Err(_) => most,
@@ -328,7 +328,7 @@ fn limit(wanted: i64, most: usize) -> usize {
     }
 }
 
-/// A message, and how many follow.
+/// Appends one message of a batch, with the pending count and last sequence in its headers.
 fn push_of_batch(stream: &str, get: &MessageGet, message: &StoredMessage, answer: &mut Answer<'_, '_>) {
     let block = match get.no_hdr && get.multi_last.is_empty() {
         true => Vec::new(),
@@ -351,7 +351,7 @@ fn push_end(multi: bool, end: &BatchEnd, answer: &mut Answer<'_, '_>) {
     answer.push(&block.finish(), b"");
 }
 
-/// The message's own headers, and where it stands.
+/// The message's own headers, plus its stream, subject, sequence and timestamp.
 fn headers(stream: &str, message: &StoredMessage) -> Builder {
     Builder::from(&message.headers)
         .line("Nats-Stream", stream)

@@ -1,5 +1,4 @@
-//! Requests that another node answers: the one that leads the stream's group. Its answer comes back here, and goes to
-//! the client from here.
+//! Forwards API requests to the leader of the stream's group. The response returns to this node, which sends it to the client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +15,9 @@ use super::ops::{self, Answer};
 use super::subject::Op;
 use super::{JetStream, guard, puller};
 
-/// How long somebody is looked for who answers, while others take the lead.
+/// Time limit for retrying a request while leadership changes.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// Time between two tries.
 const PAUSE: Duration = Duration::from_millis(20);
 
 const VERSION: u8 = mainstem_streams::Service::JetStream as u8;
@@ -28,8 +26,7 @@ const ENABLED: u8 = 2;
 /// A user follows the subject: the owner to record, or the reader if it has deny rules. Requires format 4.
 const HAS_OWNER: u8 = 4;
 
-/// Answers a request, wherever it is to be answered. What could not take effect, because the lead was on its way to another
-/// node, is tried again there.
+/// Handles a request here or on the leader. Retries it if it had no effect because of a leader change.
 pub(crate) async fn answer(jetstream: &Arc<JetStream>, request: &Request) -> Answer {
     let Some(streams) = jetstream.streams() else {
         return ops::answer(jetstream, request).await;
@@ -53,10 +50,10 @@ async fn answer_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &Re
     };
     match streams.ask_front(node, encode(request)).await {
         Ok(Some(said)) => decode_answer(&said),
-        // It does not lead any more, and nothing took effect.
+        // The node is no longer the leader, and the request had no effect.
         Ok(None) => {
             streams.forget_leader(&request.account.name, request.stream(), node);
-            // The stream may be in another group by now.
+            // The stream may have moved to another group.
             let refreshed = streams.refresh().await;
             ops::refuse(&refreshed.err().unwrap_or(Error::NotAvailable).into())
         }
@@ -64,10 +61,10 @@ async fn answer_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &Re
     }
 }
 
-/// The other node that answers a request; `None`: this one does.
+/// Returns the node that must handle the request, or `None` for this node.
 ///
 /// # Errors
-/// [`Error::NotAvailable`]: nobody can say, or nobody leads.
+/// [`Error::NotAvailable`]: the metadata is unavailable, or the group has no leader.
 async fn leader(streams: &Streams, request: &Request) -> Result<Option<u64>, Error> {
     let Some(op) = Op::parse(&request.subject).filter(|_| streams.is_clustered()) else {
         return Ok(None);
@@ -76,13 +73,13 @@ async fn leader(streams: &Streams, request: &Request) -> Result<Option<u64>, Err
         (Op::MetaStepDown | Op::ServerRemove | Op::Nodes(_), _) => streams.place_of_names(),
         (_, None) => return Ok(None),
         (_, Some(stream)) => match streams.look_up(&request.account.name, stream).await {
-            // It goes by its name: what it held is removed when somebody has it again.
+            // A leaderless stream is deleted in the metadata. Its data is removed once its group has a leader again.
             Ok(stream) if matches!(op, Op::StreamDelete { .. }) => match streams.place_of(&stream) {
                 Place::Nowhere => Place::Here,
                 place => place,
             },
             Ok(stream) => streams.place_when_led(&stream).await,
-            // There is no such stream: any node can say that, or create it.
+            // Any node can report that the stream does not exist, or create it.
             Err(Error::StreamNotFound) => return Ok(None),
             Err(error) => return Err(error),
         },
@@ -94,7 +91,8 @@ async fn leader(streams: &Streams, request: &Request) -> Result<Option<u64>, Err
     }
 }
 
-/// Answers a request that another node passed on. `None`: it can not be read.
+/// Handles a request forwarded by another node. Returns `None`, without any effect, if it cannot be decoded or this node cannot
+/// serve it.
 pub(crate) async fn asked(jetstream: Arc<JetStream>, question: Bytes) -> Option<Bytes> {
     let request = match decode(&jetstream, &question) {
         Ok(request) => request,
@@ -104,7 +102,7 @@ pub(crate) async fn asked(jetstream: Arc<JetStream>, question: Bytes) -> Option<
         }
     };
     let streams = jetstream.streams()?;
-    // The node that asks may know of the stream, or that this node leads, before this one does: then this waits for it.
+    // The sender may learn of the stream, or of this node's leadership, before this node does. `leader` waits to catch up.
     if !matches!(leader(&streams, &request).await, Ok(None)) {
         return None;
     }
@@ -166,7 +164,7 @@ fn decode(jetstream: &JetStream, question: &Bytes) -> Result<Request, Malformed>
         .take_if(|_| Op::parse(subject).is_some_and(guard::needs_reader))
         .map(|user| puller::named_reader(jetstream, &account, user));
     Ok(Request {
-        // The node that asks knows where its client waits.
+        // The forwarding node keeps the client's connection and reply subject.
         source: Source {
             account: account.id,
             node: 0,
@@ -193,7 +191,7 @@ fn decode_answer(said: &Bytes) -> Answer {
             failed: failed != 0,
             is_unavailable: false,
         },
-        // A newer node: what it said can not be passed on.
+        // The response comes from a newer node and cannot be relayed.
         _ => Answer {
             json: None,
             failed: true,

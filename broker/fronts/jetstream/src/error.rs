@@ -1,11 +1,11 @@
-//! Errors in nats-server's words: the HTTP-like code, the `err_code` that clients match, and the description.
+//! API errors in nats-server's format: an HTTP-like code, the `err_code` that clients match on, and a description.
 
 use std::fmt::Display;
 
 use mainstem_streams::{Error, NodeError};
 use serde::Serialize;
 
-/// An error as clients get it.
+/// The `error` object of an API response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct ApiError {
     pub(crate) code: u16,
@@ -13,19 +13,19 @@ pub(crate) struct ApiError {
     pub(crate) description: String,
 }
 
-/// Code of what is not answered: what was asked for may still take effect.
+/// Code of errors that get no response, because the operation may still take effect.
 const UNANSWERED: u16 = 0;
 
-/// nats-server's code of what is not available at the moment.
+/// nats-server's `err_code` for "temporarily unavailable".
 const UNAVAILABLE: u16 = 10008;
 
 impl ApiError {
-    /// Whoever asked is to be told.
+    /// Whether the error is sent to the client.
     pub(crate) fn is_answered(&self) -> bool {
         self.code != UNANSWERED
     }
 
-    /// Nobody can do it now, and nothing took effect.
+    /// Whether the service is temporarily unavailable. The request had no effect.
     pub(crate) fn is_unavailable(&self) -> bool {
         self.err_code == UNAVAILABLE
     }
@@ -42,12 +42,12 @@ impl ApiError {
         Self::new(400, 10025, format!("invalid JSON: {why}"))
     }
 
-    /// A stream that asks for what is not built, or contradicts itself.
+    /// The stream configuration is inconsistent or uses an unsupported feature.
     pub(crate) fn invalid_stream(why: impl Into<String>) -> Self {
         Self::new(500, 10052, why)
     }
 
-    /// A consumer that asks for what is not built.
+    /// The consumer configuration uses an unsupported feature.
     pub(crate) fn consumer_create(why: impl Into<String>) -> Self {
         Self::new(500, 10012, why)
     }
@@ -113,7 +113,7 @@ impl ApiError {
         Self::new(503, 10010, "JetStream clustering support required")
     }
 
-    /// Something is to be done with a node.
+    /// Converts the error of a node administration request.
     pub(crate) fn of_node(error: NodeError) -> Self {
         match error {
             NodeError::Failed(error) => error.into(),
@@ -123,7 +123,7 @@ impl ApiError {
             NodeError::NoMember => Self::new(400, 10040, error.to_string()),
             NodeError::NoSubstitute => Self::new(503, 10075, error.to_string()),
             NodeError::NoOther => Self::no_peers(error.to_string()),
-            // nats-server has no such refusals: it removes, and what is lost is lost.
+            // nats-server has no codes for these: it removes a node even if data is lost.
             NodeError::Ambiguous(_)
             | NodeError::Unreachable(_)
             | NodeError::Reachable(_)
@@ -133,7 +133,7 @@ impl ApiError {
         }
     }
 
-    /// Nobody is there who could take over.
+    /// No other node can take over.
     pub(crate) fn no_peers(why: impl Into<String>) -> Self {
         Self::new(400, 10005, why)
     }
@@ -142,7 +142,7 @@ impl ApiError {
         Self::from(&Error::ReplicasNotSupported)
     }
 
-    /// A message that only a stream of another kind takes.
+    /// The message uses a feature that the stream does not enable.
     pub(crate) fn message_feature(feature: MessageFeature) -> Self {
         match feature {
             MessageFeature::Counter => Self::new(400, 10168, "message counters is disabled"),
@@ -152,7 +152,7 @@ impl ApiError {
     }
 }
 
-/// What a message's headers may ask of a stream and no stream does.
+/// A feature that a message requests through its headers or reply subject, and that a stream must enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MessageFeature {
     Counter,
@@ -184,7 +184,7 @@ impl From<&Error> for ApiError {
     }
 }
 
-/// nats-server's two codes of an error.
+/// nats-server's status code and `err_code` for an error.
 fn codes(error: &Error) -> (u16, u16) {
     match error {
         Error::Api { status, code, .. } => (*status, *code),

@@ -1,10 +1,10 @@
-//! What a restricted user may do through the JetStream API, beyond publishing to the request's subject.
+//! Authorizes a restricted user's JetStream API requests, beyond the permission to publish to the request's subject.
 //!
-//! On a user's stream, permission for the API subject is enough, as in nats-server, unless a subscribe deny rule covers the
-//! messages. A queue needs the permissions that AMQP and STOMP need, and internal state needs full access.
+//! On an ordinary stream, permission for the API subject is enough, as in nats-server, unless a subscribe deny rule covers the
+//! messages. A queue needs the same permissions as in AMQP and STOMP, and internal streams need full access.
 //!
-//! The guard knows only a stream's configuration, and refuses a request early. A stream can hold other subjects as well, so each
-//! message is checked again by a [`Reader`](mainstem_core::auth::Reader) where it is read.
+//! The guard sees only a stream's configuration, and refuses requests early. A stream can also hold other subjects, so a
+//! [`Reader`](mainstem_core::auth::Reader) checks each message again on the node that reads it.
 
 use std::sync::{Arc, Weak};
 
@@ -35,7 +35,7 @@ impl Guard for ApiGuard {
     }
 }
 
-/// What this node knows about streams and consumers.
+/// Looks up the stream and consumer configurations known to this node.
 pub(super) trait Catalog {
     fn has_streams(&self) -> bool;
     fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>>;
@@ -79,7 +79,8 @@ pub(super) fn op_of(subject: &[u8]) -> Option<Op<'_>> {
     Op::parse(std::str::from_utf8(request_of(subject)?).ok()?)
 }
 
-/// Whether the response can hold stored messages or their subjects, so that the request needs its reader.
+/// Whether the response can contain stored messages or their subjects, and so must be checked against the user's read
+/// permissions.
 pub(super) fn needs_reader(op: Op<'_>) -> bool {
     matches!(
         op,
@@ -101,7 +102,7 @@ pub(super) fn pull_target<'a>(subject: &'a [u8], payload: &[u8]) -> Option<(&'a 
     }
 }
 
-/// An unknown consumer is left to the stream's leader.
+/// Whether the user may pull from the consumer. If this node does not know the consumer, the stream's leader decides.
 pub(super) fn may_pull(
     principal: &Principal,
     (stream, consumer): (&str, &str),
@@ -113,12 +114,13 @@ pub(super) fn may_pull(
             .is_none_or(|config| may_share(principal, stream, &config, catalog))
 }
 
-/// Whether the consumer never redelivers a message that was withheld from one of its readers, or not indefinitely.
+/// Whether a message withheld from one reader can be lost to the others, because the consumer does not redeliver indefinitely.
 pub(super) fn loses_withheld(stream: &str, config: &ConsumerConfig) -> bool {
     !is_managed(stream) && (config.ack_policy != AckPolicy::Explicit || config.max_deliver > 0)
 }
 
-/// A denied message is withheld from this user, so the consumer must redeliver it for the others.
+/// Whether the user may share the consumer with others. Either it redelivers the messages withheld from this user, or none of
+/// its messages is denied.
 pub(super) fn may_share(
     principal: &Principal,
     stream: &str,
@@ -129,7 +131,7 @@ pub(super) fn may_share(
     !loses_withheld(stream, config) || may_read(principal, &config.filters().collect::<Vec<_>>(), lookup)
 }
 
-/// Whether a pull that is waiting may still be served.
+/// Whether a waiting pull request is still permitted.
 pub(super) fn may_keep_pulling(
     principal: &Principal,
     stream: &str,
@@ -142,7 +144,8 @@ pub(super) fn may_keep_pulling(
     }
 }
 
-/// Whether this API subject creates or updates a consumer or a stream.
+/// Whether a request on this API subject needs its user's name: creating or updating a stream or consumer, or a backup or
+/// restore.
 pub(super) fn records_owner(subject: &[u8]) -> bool {
     matches!(
         op_of(subject),
@@ -197,7 +200,7 @@ fn may_access_messages(
     let lookup = || catalog.stream(account, stream);
     let may_read = |filters: &[&str]| is_managed(stream) || may_read(principal, filters, lookup);
     let may_consume = |config: &ConsumerConfig| may_read(&config.filters().collect::<Vec<_>>());
-    // A request that does not parse gets its error from the API.
+    // A request that does not parse is let through, so that the API reports the error.
     match op {
         // This node cannot tell whether the update removes a denied subject.
         Op::StreamUpdate { .. } if !catalog.has_streams() && !may_read(&[]) => false,
@@ -217,7 +220,7 @@ fn may_access_messages(
                 principal.may_reply_to(config.deliver_subject.as_bytes())
                     && (may_consume(&config) || lookup().is_none())
             }),
-        // It stores any subject, and its consumers may deliver to any.
+        // An import can store any subject, and its consumers can deliver to any subject.
         Op::StreamImport { .. } => principal.has_full_access() && principal.may_manage(b">"),
         Op::Next { consumer, .. } => may_pull(principal, (stream, consumer), catalog),
         Op::Transfer(transfer) if transfer.is_restore => {
@@ -266,11 +269,11 @@ fn may_use_managed(principal: &Principal, stream: &str, only_reads: bool) -> boo
         .strip_prefix(reserved::QUEUE_PREFIX)
         .map(|queue| format!("$QUEUE.{queue}"))
     {
-        // Delayed messages of all exchanges wait in such queues.
+        // Reserved queues hold the delayed messages of all exchanges.
         Some(queue) if is_reserved(queue.as_bytes()) => principal.has_full_access(),
         Some(queue) if only_reads => principal.may_receive(queue.as_bytes()),
         Some(queue) => principal.may_manage(queue.as_bytes()),
-        // These hold clients' messages, and full access does not cover their `$` subjects.
+        // These streams hold clients' messages under `$` subjects, which full access does not cover.
         None if matches!(
             stream,
             reserved::UNDELIVERABLE | reserved::MQTT_MESSAGES | reserved::MQTT_RETAINED
@@ -297,7 +300,7 @@ pub(super) fn may_source(
         sources::may_request(principal, source, consumes)
             && may_read(principal, &sources::filters(source), || origin)
     };
-    // The messages of a removed source stay, and the stream would no longer look as if it had them.
+    // A removed source's messages stay in the stream, and later checks could not tell that from the configuration.
     let may_replace = |old: &StreamConfig| {
         old.origins()
             .all(|source| new.origins().any(|kept| kept == source))
@@ -322,7 +325,7 @@ fn may_configure(principal: &Principal, new: &StreamConfig, old: Option<&StreamC
     let (after, before) = (subjects(new), old.map(subjects).unwrap_or_default());
     let reroutes =
         routing(new) != old.map(routing).unwrap_or_default() || (is_managed(&new.name) && after != before);
-    // Removing a subject counts too: its messages stay, and the stream would no longer look as if it had them.
+    // Removed subjects are checked too: their messages stay, and later checks could not tell that from the configuration.
     let may_capture = |subject: &Vec<u8>| {
         !principal.denies_any(subject, Reach::All)
             && (tokens(subject).next() != Some(b"$QUEUE") || principal.may_manage(b"$QUEUE.*"))

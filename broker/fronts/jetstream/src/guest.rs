@@ -1,5 +1,5 @@
-//! JetStream at a node of a cluster that has no streams itself: requests to the API, acknowledgements and what streams capture are
-//! handed to a node that has some, as if they were published there. Answers come by themselves.
+//! JetStream on a client-only node. API requests, acknowledgements and publishes that streams capture are forwarded to a node
+//! that stores streams, which treats them as local publishes. Responses return as ordinary messages.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -16,7 +16,7 @@ use super::tap::{FLOW_CONTROL, GUEST_CHANNEL};
 use super::{ack, status};
 use crate::FrontContext;
 
-/// The API, also under the name of any domain, and the replies to its messages.
+/// Subjects to forward: the API under any domain, and the reply subjects of deliveries and transfers.
 const FILTERS: [&str; 5] = [
     "$JS.API.>",
     "$JS.*.API.>",
@@ -25,17 +25,17 @@ const FILTERS: [&str; 5] = [
     super::backup::FILTER,
 ];
 
-/// What this node hands over.
+/// Installs the forwarding taps of a client-only node.
 pub struct GuestFront {
     front: Arc<FrontContext>,
-    /// Knows which node to turn to.
+    /// Selects the node to forward to.
     guest: OnceLock<Arc<Guest>>,
     taps: Mutex<Taps>,
 }
 
 #[derive(Default)]
 struct Taps {
-    /// One an account, so that what matches several filters is handed over once.
+    /// One tap per account, so that a message matching several filters is forwarded once.
     accounts: HashMap<Box<str>, Arc<GuestTap>>,
     captures: HashMap<StreamId, Vec<(Box<str>, TapId)>>,
 }
@@ -49,9 +49,9 @@ impl GuestFront {
         })
     }
 
-    /// Hands over what comes in as soon as there is a node that has streams. Tasks run on the runtime on which this is called.
+    /// Starts forwarding as soon as a node that stores streams is available. Spawns a task on the current runtime.
     pub fn open(self: &Arc<Self>, guest: Arc<Guest>) {
-        // There is one a front.
+        // `open` is called only once.
         let _ = self.guest.set(Arc::clone(&guest));
         let front = Arc::clone(self);
         tokio::spawn(async move {
@@ -60,7 +60,7 @@ impl GuestFront {
         });
     }
 
-    /// Accounts that came to be since are served as well.
+    /// Installs taps for accounts that have none yet.
     pub fn tap_accounts(&self) {
         let Some(guest) = self.guest.get().filter(|guest| guest.host().is_some()) else {
             return;
@@ -71,7 +71,7 @@ impl GuestFront {
         }
     }
 
-    /// A stream captures these subjects from now on, and no others.
+    /// Replaces the set of subjects that are forwarded for a stream.
     pub fn captured(&self, of: &Captured) {
         let Some(guest) = self.guest.get() else { return };
         let account = self.front.node.accounts.get_or_create(&of.account);
@@ -93,7 +93,7 @@ impl GuestFront {
         }
     }
 
-    /// The account's tap. One that is new takes requests, acknowledgements and flow control from now on.
+    /// Returns the account's tap. On first use, creates it and subscribes it to [`FILTERS`].
     fn tap_of(&self, taps: &mut Taps, guest: &Arc<Guest>, account: &Arc<Account>) -> Arc<GuestTap> {
         if let Some(tap) = taps.accounts.get(&*account.name) {
             return Arc::clone(tap);

@@ -1,6 +1,5 @@
-//! Pull requests, direct gets and acknowledgements for a stream that nobody answers for at the moment: another node takes the
-//! lead of its group, or the link to the one that has it is not there yet. They wait here, and then come in as if they were
-//! published again.
+//! Holds pull requests, direct gets and acknowledgements while their stream has no reachable leader, because of an election or a
+//! link that is not up yet. Once there is a leader, they are injected again as if newly published.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,18 +14,18 @@ use tokio::time::Instant;
 
 use super::{JetStream, status};
 
-/// What waits at most. What finds no room has no responders.
+/// Limit on the total size of held messages. Messages beyond it get "no responders".
 const ROOM_KIB: usize = 64 << 10;
 
-/// How long somebody is waited for who answers: an election takes one to two seconds.
+/// Time limit for waiting for a leader. An election takes one to two seconds.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// Time between two looks. Two nodes that take each other for the leader must not keep each other busy.
+/// Delay before each check, so that two nodes that each take the other for the leader do not bounce messages in a busy loop.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Where they wait.
+/// The runtime and the memory budget for held messages.
 pub(super) struct Hold {
-    /// Tasks that wait run here; not set: nothing is served yet.
+    /// Runs the waiting tasks. Unset until JetStream is opened.
     pub(super) runtime: OnceLock<Handle>,
     room: Arc<Semaphore>,
 }
@@ -40,18 +39,18 @@ impl Default for Hold {
     }
 }
 
-/// Messages that wait, all for one stream.
+/// A run of messages that waits for one stream's leader.
 struct Held {
     account: Arc<Account>,
     stream: StreamRef,
     subject: Bytes,
     messages: Injection,
-    /// Where their senders wait.
+    /// Reply subjects, for sending "no responders" on timeout.
     replies: Vec<Bytes>,
 }
 
 impl JetStream {
-    /// Has a run wait for whoever answers for its stream next. `false`: it can not wait, and nobody answers.
+    /// Holds a run until its stream has a reachable leader. Returns false if the stream is unknown or the budget is exhausted.
     pub(super) fn hold(self: &Arc<Self>, account: &Arc<Account>, stream: &str, run: &Run<'_>) -> bool {
         let streams = self.streams();
         let found = streams.and_then(|streams| Some((streams.find(&account.name, stream).ok()?, streams)));
@@ -74,7 +73,7 @@ impl JetStream {
         true
     }
 
-    /// Returns when a node that can be reached answers for the stream, or it took too long.
+    /// Waits until the stream has a reachable leader. Returns false on timeout.
     async fn is_answered_for(&self, streams: &Streams, stream: &StreamRef) -> bool {
         let until = Instant::now() + PATIENCE;
         while Instant::now() < until {

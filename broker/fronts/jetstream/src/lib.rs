@@ -77,14 +77,14 @@ pub use monitor::{JetStreamVarz, NOT_LEADER, register};
 pub use subject::PREFIX as API_PREFIX;
 pub use tap::TRACE_CHANNEL;
 
-/// Consumers share so many gates: one that is closed holds up those that share it for 10 ms.
+/// Number of backpressure gates that consumers share. A closed gate pauses all of its consumers for 10 ms.
 const GATES: usize = 1024;
 
-/// JetStream, as this front serves it.
+/// The JetStream service of the NATS frontend.
 pub struct JetStream {
     front: Arc<FrontContext>,
     config: JetStreamConfig,
-    /// What the configuration says now of memory and of the store, in bytes: monitoring shows it.
+    /// The currently configured memory and store limits in bytes, for monitoring.
     bounds: [AtomicU64; 2],
     /// `None` before [`JetStream::open`] and after [`JetStream::close`].
     streams: ArcSwapOption<Streams>,
@@ -94,23 +94,23 @@ pub struct JetStream {
     transfers: backup::Slots,
     pub sources: Arc<Sources>,
     batches: Arc<batch::Batches>,
-    /// Accounts that have their taps.
+    /// Accounts whose taps are installed.
     tapped: Mutex<Vec<Tapped>>,
     system_tap: ArcSwapOption<TapId>,
-    /// Closed while recipients of deliveries are behind.
+    /// Backpressure gates, closed while the recipients of deliveries are behind.
     gates: Box<[Arc<Gate>]>,
 }
 
-/// An account with its taps.
+/// An account's JetStream taps and API counters.
 struct Tapped {
     account: String,
-    /// It has JetStream; else its requests are refused.
+    /// Whether the account has JetStream. If not, its requests are refused.
     enabled: Arc<AtomicBool>,
     counts: Arc<Counts>,
-    /// Those of the API: with the plain prefix, and with the domain's.
+    /// The API taps: for the plain prefix, then for the domain prefix.
     taps: Vec<Arc<dyn Tap>>,
     acks: Arc<AckTap>,
-    /// All of them, to take them away.
+    /// IDs of all the taps, for removing them.
     ids: Vec<TapId>,
 }
 
@@ -121,7 +121,7 @@ impl Tapped {
 }
 
 impl JetStream {
-    /// The front's half. It is what streams want as their outlet; nothing is served before [`JetStream::open`].
+    /// Creates the service, which also receives the stream service's events. It serves nothing before [`JetStream::open`].
     pub fn new(front: &Arc<FrontContext>, config: JetStreamConfig) -> Arc<Self> {
         let bounds = [config.max_memory_bytes, config.max_store_bytes].map(AtomicU64::new);
         let jetstream = Arc::new(Self {
@@ -147,7 +147,7 @@ impl JetStream {
         jetstream
     }
 
-    /// Begins to serve `streams`. Requests are worked on by tasks of `runtime`.
+    /// Starts serving `streams`, with API requests handled by tasks on `runtime`.
     pub fn open(self: &Arc<Self>, streams: Arc<Streams>, runtime: &Handle) {
         self.hold.runtime.get_or_init(|| runtime.clone());
         streams.serve(Service::JetStream, self, elsewhere::asked);
@@ -159,8 +159,10 @@ impl JetStream {
         self.system_tap.store(system_tap.map(Arc::new));
     }
 
-    /// Accounts that came to be since get their taps, and those of `enabled` have JetStream from now on. Returns those
-    /// that have it although they are not among them: their streams stay until the process ends.
+    /// Installs taps for new accounts and enables JetStream for those in `enabled`.
+    ///
+    /// Returns the accounts that have JetStream but are no longer in `enabled`. They keep it, and their streams, until the
+    /// process exits.
     pub fn tap_accounts(self: &Arc<Self>, enabled: &Enabled) -> Vec<String> {
         let mut tapped = self.tapped.lock();
         let mut kept = Vec::new();
@@ -182,7 +184,7 @@ impl JetStream {
         kept
     }
 
-    /// Who takes what another node hands over.
+    /// Finds the tap for a message that another node forwarded.
     fn tap_of(&self, source: Source, subject: &[u8]) -> Option<Arc<dyn Tap>> {
         let account = self.front.node.accounts.get(source.account)?;
         let tapped = self.tapped.lock();
@@ -202,21 +204,21 @@ impl JetStream {
         enabled.map(|tapped| tapped.account.clone()).collect()
     }
 
-    /// How often an account used the API.
+    /// An account's API request counters.
     fn api_stats(&self, account: &str) -> ApiStats {
         let tapped = self.tapped.lock();
         let found = tapped.iter().find(|tapped| tapped.account == account);
         found.map(|tapped| tapped.counts.stats(0)).unwrap_or_default()
     }
 
-    /// Nothing is served any more.
+    /// Stops serving requests.
     pub fn close(&self) {
         self.streams.store(None);
         self.api.close();
         self.sources.close();
     }
 
-    /// The front has no JetStream any more: requests find nobody.
+    /// Removes JetStream from the frontend, so that requests get "no responders".
     pub async fn retire(&self) {
         self.close();
         self.front.forget_jetstream();
@@ -228,17 +230,16 @@ impl JetStream {
         if let Some(id) = self.system_tap.swap(None) {
             self.account(&self.front.system_account).remove_tap(&id);
         }
-        // Remembered routes still lead to streams.
+        // Cached routes still refer to the removed taps.
         self.front.node.ask_all(|worker| worker.invalidate_routes()).await;
     }
 
-    /// All streams may hold so much from now on.
+    /// Updates the memory and store limits that monitoring reports.
     pub fn set_bounds(&self, max_memory_bytes: u64, max_store_bytes: u64) {
         self.bounds[0].store(max_memory_bytes, Ordering::Relaxed);
         self.bounds[1].store(max_store_bytes, Ordering::Relaxed);
     }
 
-    /// The settings.
     pub fn config(&self) -> &JetStreamConfig {
         &self.config
     }
@@ -247,7 +248,7 @@ impl JetStream {
         self.streams.load_full()
     }
 
-    /// Clients who pull and acknowledge are to be held back.
+    /// Whether backpressure should be applied to pull requests and acknowledgements.
     fn is_full(&self) -> bool {
         self.streams
             .load()
@@ -255,7 +256,7 @@ impl JetStream {
             .is_some_and(|streams| streams.is_full())
     }
 
-    /// A client subscribed: push consumers may wait for that.
+    /// Notifies the stream service of a new subscription, which push consumers may be waiting for.
     #[inline]
     pub fn subscribed(&self, account: AccountId, filter: &[u8]) {
         let streams = self.streams.load();
@@ -271,7 +272,7 @@ impl JetStream {
         self.front.node.accounts.get_or_create(name)
     }
 
-    /// Tells who asked that nobody answers, as where nobody listens: a client that did not ask for that hears nothing.
+    /// Sends a "no responders" status to the requester, unless its client did not opt in to that status.
     fn tell_nobody(&self, account: &Arc<Account>, asker: Asker<'_>, reply: &[u8]) {
         if reply.is_empty() {
             return;
@@ -282,11 +283,11 @@ impl JetStream {
                 .node
                 .tell_nobody_there(asker.source, asker.subject, reply);
         }
-        // It was said to a node that did not lead any more, and passed on: only the inbox is known.
+        // A former leader forwarded the request, so only the reply subject is known.
         self.send(account, reply, &status::no_responders(asker.subject), b"");
     }
 
-    /// Sends one message to whoever subscribes to `to`.
+    /// Sends one message to the subscribers of `to`.
     fn send(&self, account: &Arc<Account>, to: &[u8], headers: &[u8], payload: &[u8]) {
         let mut injection = Injection::new(account);
         injection.push(to, to, b"", headers, payload);
@@ -294,10 +295,10 @@ impl JetStream {
     }
 }
 
-/// `$JS.<domain>.API.`, as against `$JS.ACK.` and `$JS.FC.`.
+/// Whether the subject starts with `$JS.<domain>.API.` rather than `$JS.ACK.` or `$JS.FC.`.
 fn is_of_domain(subject: &[u8]) -> bool {
     let mut tokens = mainstem_core::subject::tokens(subject).skip(1);
-    // A stream may be called `API`.
+    // A stream may be named `API`.
     let is_ack = matches!(tokens.next(), Some(b"ACK" | b"FC"));
     !is_ack && tokens.next() == Some(b"API")
 }

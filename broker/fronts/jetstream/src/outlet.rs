@@ -1,4 +1,4 @@
-//! What streams have to say, as messages to clients.
+//! Turns the stream service's events into messages for NATS clients.
 
 use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::error::ApiError;
 use super::headers::Builder;
 use super::{JetStream, ack, advisory, owner, pull, puller, status};
 
-/// Bodies from this size on are referenced instead of copied. A reference holds on to the whole frame it points into.
+/// Bodies of at least this size are referenced instead of copied. A reference keeps the whole frame in memory.
 const SHARED_BYTES: usize = 16 << 10;
 
 impl Outlet for JetStream {
@@ -100,7 +100,7 @@ impl Outlet for JetStream {
         self.front.access.generation()
     }
 
-    /// Tickets are reply subjects.
+    /// This frontend's tickets are the publishes' reply subjects.
     fn published(&self, _front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         let mut answers = Answers::new(&self.account(account));
         let domain = self.config.domain.as_deref();
@@ -173,13 +173,13 @@ fn body_bytes(delivery: &Delivery<'_>) -> usize {
     delivery.headers.len() + delivery.payload.len()
 }
 
-/// Where pull requests go.
+/// The API subject for the consumer's pull requests.
 fn pull_subject(consumer: &ConsumerRef) -> String {
     let (stream, name) = (consumer.stream().name(), consumer.name());
     format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{name}")
 }
 
-/// Where a client answers a flow control request.
+/// The reply subject of a flow control request.
 fn flow_control_subject(consumer: &ConsumerRef, id: u64) -> String {
     let (stream, name) = (consumer.stream().name(), consumer.name());
     format!("$JS.FC.{stream}.{name}.{id}")
@@ -210,7 +210,7 @@ fn push(injection: &mut Injection, route: &[u8], reply: &[u8], delivery: &Delive
     }
 }
 
-/// Headers and payload as one part of the frame, where that is worth it and they stand next to each other.
+/// Returns headers and payload as one slice of the frame, if they are adjacent and at least `MIN_SHARED_BYTES` long.
 fn shared_body(delivery: &Delivery<'_>) -> Option<Bytes> {
     let (headers, payload) = (delivery.headers, delivery.payload);
     let len = body_bytes(delivery);
@@ -226,7 +226,7 @@ fn shared_body(delivery: &Delivery<'_>) -> Option<Bytes> {
     (end <= delivery.frame.len()).then(|| delivery.frame.slice(start..end))
 }
 
-/// Answers to publishes of one account, sent together.
+/// PubAcks for one account, injected together.
 pub(crate) struct Answers {
     injection: Injection,
     json: Vec<u8>,
@@ -240,7 +240,7 @@ impl Answers {
         }
     }
 
-    /// The message is stored, or was before.
+    /// Appends the PubAck of a stored or duplicate message.
     fn stored(&mut self, reply: &[u8], stream: &str, domain: Option<&str>, stored: Stored, total: &str) {
         self.json.clear();
         self.json.extend_from_slice(b"{\"stream\":");
@@ -263,7 +263,7 @@ impl Answers {
         self.push(reply, b"");
     }
 
-    /// The message is not stored.
+    /// Appends the error PubAck of a refused message.
     pub(crate) fn refused(&mut self, reply: &[u8], stream: &str, error: &ApiError) {
         #[derive(serde::Serialize)]
         struct Refused<'a> {

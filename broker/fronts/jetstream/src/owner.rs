@@ -13,10 +13,11 @@ use super::api::Request;
 use super::guard::{self, ApiGuard};
 use super::json::{self, request::ConsumerCreate};
 
-/// Leaves time to answer before a client's default timeout.
+/// Time limit for activating format 4. Leaves time to respond before a client's default timeout.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// See [`Outlet::authorize_push`](mainstem_streams::Outlet::authorize_push). A removed owner stops nothing, so that users and keys can be rotated.
+/// See [`StreamEvents::authorize_push`](mainstem_streams::StreamEvents::authorize_push). Delivery continues if the owner was
+/// removed, so that users and keys can be rotated.
 pub(super) fn authorize_push(
     jetstream: &JetStream,
     to: &Target,

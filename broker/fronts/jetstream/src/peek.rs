@@ -19,7 +19,7 @@ use super::JetStream;
 use super::headers::Builder;
 use super::json::info::StoredMessage;
 
-/// Pages that a node reads at once.
+/// Maximum number of concurrent peeks on a node.
 pub(super) const MAX_PEEKS: usize = 32;
 
 #[derive(Deserialize)]
@@ -40,7 +40,7 @@ struct Ready {
     redelivered: bool,
 }
 
-/// Starts to answer a pull request if it is a peek at a queue, and returns whether it is.
+/// Starts a peek if the pull request is one and addresses a queue. Returns whether it took the request.
 pub(super) fn try_start(
     jetstream: &Arc<JetStream>,
     account: &Arc<Account>,

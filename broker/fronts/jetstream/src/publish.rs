@@ -1,4 +1,4 @@
-//! What the headers of a publish ask of the stream that stores it.
+//! Parses the `Nats-*` headers of a publish into conditions for the stream.
 
 use mainstem_core::Source;
 use mainstem_routing::{Admission, Ingest, Message};
@@ -12,11 +12,11 @@ use super::error::{ApiError, MessageFeature};
 use super::outlet::Answers;
 use super::{JetStream, headers};
 
-/// Which headers a publish may have.
+/// The feature headers that a publish may carry.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Allowed {
     increment: bool,
-    /// Routing validates TTLs and schedules.
+    /// TTL and schedule headers, which routing validates.
     timed: bool,
     batch: bool,
 }
@@ -57,7 +57,7 @@ impl Admission for JetStream {
     }
 }
 
-/// Fails if the publish asks for something invalid or unsupported.
+/// Parses a publish's conditions. Fails if it requests something invalid or unsupported.
 #[inline]
 fn parse<'a>(reply: &[u8], headers: &'a [u8], allowed: Allowed) -> Result<Conditions<'a>, ApiError> {
     match headers {
@@ -69,7 +69,7 @@ fn parse<'a>(reply: &[u8], headers: &'a [u8], allowed: Allowed) -> Result<Condit
     }
 }
 
-/// Reads all headers once; of several with one name the first counts.
+/// Parses the conditions in one pass over the headers. If a header is repeated, the first value wins.
 pub(super) fn conditions(block: &[u8], allowed: Allowed) -> Result<Conditions<'_>, ApiError> {
     let mut conditions = Conditions::default();
     let mut seen = Seen::default();
@@ -92,7 +92,7 @@ pub(super) fn conditions(block: &[u8], allowed: Allowed) -> Result<Conditions<'_
     Ok(conditions)
 }
 
-/// Which conditions came already, where the conditions themselves don't tell.
+/// Headers already seen, where [`Conditions`] does not record that.
 #[derive(Default)]
 struct Seen {
     expected_subject: bool,
@@ -101,7 +101,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// Takes one header, named without `Nats-`.
+    /// Applies one header. `name` lacks the `Nats-` prefix.
     fn line<'a>(
         &mut self,
         name: &[u8],
@@ -149,7 +149,7 @@ fn rollup(value: &[u8]) -> Result<Rollup, ApiError> {
     }
 }
 
-/// Headers, named without `Nats-`, that ask for what is not built.
+/// Returns the error for a header that needs a feature the stream does not enable. `name` lacks the `Nats-` prefix.
 fn unbuilt(name: &[u8], value: &[u8]) -> Option<ApiError> {
     let feature = match name {
         b"Incr" if is_integer(value) => MessageFeature::Counter,

@@ -1,17 +1,18 @@
-//! Pull requests: nothing, a number, or JSON.
+//! Pull request bodies, which are empty, a batch size, or JSON.
 
 use bytes::Bytes;
 use mainstem_streams::{PullPriority, PullRequest, Window};
 
 use super::json::{self, request::Next};
 
-/// Longer than any valid group name or pin ID, so truncation bounds a waiting request and makes nothing match.
+/// Group names and pin IDs are truncated to this length to bound a waiting request's size. Valid ones are shorter, so truncation
+/// never creates a match.
 const MAX_NAME_CHARS: usize = 32;
 
-/// Reads a request.
+/// Parses a pull request.
 ///
 /// # Errors
-/// The text behind `400 Bad Request - `.
+/// The text that follows `400 Bad Request - ` in the status.
 pub(crate) fn parse(body: &[u8], reply: Bytes) -> Result<PullRequest, String> {
     let body = body.trim_ascii();
     let request = PullRequest {
@@ -30,7 +31,7 @@ pub(crate) fn parse(body: &[u8], reply: Bytes) -> Result<PullRequest, String> {
     })
 }
 
-/// The other direction of [`parse`].
+/// The inverse of [`parse`].
 pub(crate) fn write(request: &PullRequest) -> String {
     let PullRequest {
         batch,
@@ -66,7 +67,7 @@ fn write_priority(asked: &PullPriority) -> String {
 
 fn next(body: &[u8]) -> Result<Next, String> {
     serde_json::from_slice(body).or_else(|error| {
-        // async-nats says `null` for what it does not want, which the stricter reader knows.
+        // async-nats sends `null` for unset fields, which only the slower fallback parser accepts.
         json::read(body, false).map_err(|_| error.to_string())
     })
 }
@@ -85,7 +86,7 @@ fn read(next: &Next, request: PullRequest) -> Result<PullRequest, String> {
     let positive = |number: i64| u64::try_from(number).unwrap_or(0);
     Ok(PullRequest {
         batch: positive(next.batch).max(1),
-        // Its time may be over before it came.
+        // A negative expiry means that the request has already expired.
         expires_ns: if next.expires < 0 {
             1
         } else {

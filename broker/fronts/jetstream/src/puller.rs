@@ -1,4 +1,5 @@
-//! Names the user in a request that goes to another node, and authorizes pulls and gets where they are served.
+//! Adds the user's name to requests that are forwarded to another node, and authorizes pulls and gets on the node that serves
+//! them.
 //!
 //! A client gains nothing by sending these headers: the broker's come first, and local requests use the connection's user.
 
@@ -15,12 +16,12 @@ use super::asker::Asker;
 use super::guard::{self, ApiGuard};
 use super::{headers, status};
 
-/// A user with subscribe deny rules, who is refused by a node that does not know the name. Requires format 4.
+/// Names a user with subscribe deny rules. A node that does not know the user refuses the request. Requires format 4.
 const HEADER: &str = "Mainstem-Puller";
-/// Any user. Requires format 5.
+/// Names any user. Requires format 5.
 const USER_HEADER: &str = timed::USER;
 
-/// The format that all nodes support.
+/// The format version that all nodes support.
 pub(super) fn level(jetstream: &JetStream) -> u32 {
     jetstream
         .streams()
@@ -30,7 +31,7 @@ pub(super) fn level(jetstream: &JetStream) -> u32 {
         })
 }
 
-/// The user behind a request; empty if unknown. Call it on the publisher's worker.
+/// The user who sent a request, or empty if unknown. Must be called on the publisher's worker.
 pub(super) fn user(source: Source, block: &[u8]) -> Box<str> {
     if source.node == 0
         && let Some(conn) = front_common::local_conn(source.conn)
@@ -44,7 +45,7 @@ pub(super) fn user(source: Source, block: &[u8]) -> Box<str> {
     String::from_utf8_lossy(&user).into()
 }
 
-/// The reader behind a request. Call it on the publisher's worker.
+/// The read permissions of the user who sent a request. Must be called on the publisher's worker.
 pub(super) fn reader(jetstream: &JetStream, account: &Arc<Account>, source: Source, block: &[u8]) -> Reader {
     if source.node == 0 && source.conn != 0 {
         let Some(conn) = front_common::local_conn(source.conn) else {
@@ -59,7 +60,7 @@ pub(super) fn reader(jetstream: &JetStream, account: &Arc<Account>, source: Sour
     restricted_user(block).map_or_else(Reader::default, |user| named_reader(jetstream, account, &user))
 }
 
-/// The reader of a user who has deny rules on the node of its connection.
+/// The read permissions of a user who, according to the forwarding node, has deny rules.
 pub(super) fn named_reader(jetstream: &JetStream, account: &Arc<Account>, user: &str) -> Reader {
     match jetstream.front.access.owner(user, account, None) {
         Some(principal) => Reader::new(&principal),
@@ -73,7 +74,7 @@ fn restricted_user(block: &[u8]) -> Option<String> {
     Some(String::from_utf8_lossy(&user).into())
 }
 
-/// The start of a header block in which each of `names` has the user as its value.
+/// Starts a header block in which each of `names` has the user as its value.
 fn naming(user: &str, names: impl IntoIterator<Item = &'static str>) -> Vec<u8> {
     let mut block = b"NATS/1.0\r\n".to_vec();
     for name in names {
@@ -85,7 +86,7 @@ fn naming(user: &str, names: impl IntoIterator<Item = &'static str>) -> Vec<u8> 
     block
 }
 
-/// The headers of a request that a former leader passes on.
+/// The headers of a request that a former leader forwards.
 pub(super) fn headers_of(jetstream: &JetStream, asker: &[u8]) -> Vec<u8> {
     match Asker::unpack(asker) {
         Ok(Asker { user, .. }) if !user.is_empty() && level(jetstream) >= 5 => {
@@ -103,8 +104,8 @@ pub(super) struct Attributed<'a> {
 }
 
 impl<'a> Attributed<'a> {
-    /// `None` unless a local user pulls, schedules, configures a consumer or stream, or reads under deny rules. Call it on the
-    /// publisher's worker.
+    /// Returns `None` unless a local user pulls, schedules, configures a consumer or stream, or reads under deny rules. Must be
+    /// called on the publisher's worker.
     pub(super) fn new(source: Source, run: &Run<'a>, level: impl FnOnce() -> u32) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
@@ -174,7 +175,7 @@ impl<'a> Attributed<'a> {
     }
 }
 
-/// Answers with status 403, and returns true, if the message is a pull that the user it names may not make.
+/// If the message is a pull that the user named in its headers may not make, sends status 403 and returns true.
 pub(super) fn refuse(jetstream: &JetStream, account: &Arc<Account>, run: &Run<'_>, entry: &Entry) -> bool {
     let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
     if block.is_empty() {
@@ -193,7 +194,8 @@ pub(super) fn refuse(jetstream: &JetStream, account: &Arc<Account>, run: &Run<'_
     is_refused
 }
 
-/// See [`Outlet::authorize_pull`](mainstem_streams::Outlet::authorize_pull). Frontends authorize their internal inboxes themselves.
+/// See [`StreamEvents::authorize_pull`](mainstem_streams::StreamEvents::authorize_pull). Frontends authorize their internal
+/// inboxes themselves.
 pub(super) fn authorize(
     jetstream: &JetStream,
     to: &Target,

@@ -38,7 +38,7 @@ struct SourceInfo {
     #[serde(skip_serializing_if = "Option::is_none")]
     external: Option<External>,
     lag: u64,
-    /// Nanoseconds since it last worked; -1: never.
+    /// Nanoseconds since the source was last active, or -1 if it never was.
     active: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ApiError>,
@@ -59,7 +59,7 @@ impl SourceInfo {
             name: source.name,
             external: source.external.map(Into::into),
             lag: status.lag,
-            // Clients take 0 for "never".
+            // Clients interpret 0 as "never".
             active: status.inactive_ns.map_or(-1, |ns| ns.max(1) as i64),
             error: match status.problem() {
                 Problem::None => None,
@@ -119,7 +119,7 @@ impl JetStream {
         describe(info, statuses.unwrap_or_default(), Shown::Versions)
     }
 
-    /// The stream and its mirrors. As in nats-server, there are none on a standalone node or without a mirror.
+    /// The stream and its mirrors. As in nats-server, empty on a standalone node or if there is no mirror.
     fn alternates(&self, account: &str, info: &mainstem_streams::StreamInfo) -> Vec<Alternate> {
         let mirrors = self.sources.mirrors(account, &info.config.name);
         let Some(cluster) = info.cluster.as_ref().filter(|_| !mirrors.is_empty()) else {
@@ -149,7 +149,8 @@ impl JetStream {
             .collect()
     }
 
-    /// The same direct get for a mirror, if the stream is gone or has lost its quorum. Until then reads are never stale.
+    /// Rewrites a direct get to address a mirror if the stream is deleted or has lost its quorum. Until then, reads are never
+    /// stale.
     pub(super) fn redirect_to_mirror(&self, account: &str, op: &Op<'_>) -> Option<String> {
         let (name, dot, subject) = match *op {
             Op::DirectGet { stream } => (stream, "", ""),
@@ -184,7 +185,8 @@ fn has_quorum(streams: &Streams, stream: &StreamRef) -> bool {
     }
 }
 
-/// Other frontends rely on being the only writers of their streams, and the only consumers of queues.
+/// Refuses mirrors, sources and imports involving other frontends' streams. Those frontends rely on being the only writers of
+/// their streams, and the only consumers of queues.
 pub(super) fn check(config: &StreamConfig) -> Result<(), ApiError> {
     if let Some(source) = config.origins().find(|source| is_managed(&source.name)) {
         return Err(ApiError::invalid_stream(format!(

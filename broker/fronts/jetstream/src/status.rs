@@ -1,4 +1,4 @@
-//! Messages that are headers alone: what a pull request or a push consumer is told instead of a message.
+//! Status messages: header-only messages sent to a pull request or push subscriber in place of a delivery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::headers::Builder;
 const PENDING_MESSAGES: &str = "Nats-Pending-Messages";
 const PENDING_BYTES: &str = "Nats-Pending-Bytes";
 
-/// The header block of a status. `flow_control` makes the reply subject of a flow control request from its number.
+/// Encodes a status as a header block. `flow_control` builds the reply subject of a flow control request from its ID.
 pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Vec<u8> {
     let rest = |code, text, messages: u64, bytes: u64| {
         Builder::status(code, text)
@@ -59,18 +59,18 @@ pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Ve
         Status::BatchCompleted { messages, bytes } => rest(409, "Batch Completed", *messages, *bytes),
         Status::ServerShutdown { messages, bytes } => rest(409, "Server Shutdown", *messages, *bytes),
         Status::LeadershipChange { messages, bytes } => rest(409, "Leadership Change", *messages, *bytes),
-        // Who asked is told in another way; what is left has forgotten who that was.
+        // Reached only if the requester is unknown. Otherwise the caller notifies its connection directly.
         Status::NoConsumer { .. } => return no_responders(b""),
     };
     builder.finish()
 }
 
-/// Refuses a pull or a direct get.
+/// The status that refuses an unauthorized pull or direct get.
 pub(super) fn denied() -> Vec<u8> {
     Builder::status(403, "Permissions Violation").finish()
 }
 
-/// Tells those who wait for an answer to a run that nobody is there.
+/// Sends "no responders" to each reply subject in the run.
 pub(crate) fn answer_nobody(node: &Node, account: &Arc<Account>, run: &Run<'_>) {
     let block = no_responders(run.subject);
     let mut injection = Injection::new(account);
@@ -85,7 +85,7 @@ pub(crate) fn answer_nobody(node: &Node, account: &Arc<Account>, run: &Run<'_>) 
     }
 }
 
-/// Nobody serves `subject`: the same answer as core NATS gives.
+/// The same "no responders" header block as in core NATS.
 pub(crate) fn no_responders(subject: &[u8]) -> Vec<u8> {
     let mut block = b"NATS/1.0 503\r\n".to_vec();
     for part in [&b"Nats-Subject: "[..], subject, b"\r\n\r\n"] {

@@ -1,13 +1,13 @@
-//! The subjects of JetStream's API: which operation, on what.
+//! Parses JetStream API subjects into operations and their operands.
 
 use mainstem_core::subject::tokens;
 
 use super::backup::Transfer;
 
-/// Begins every subject of the API.
+/// Prefix of every API subject.
 pub const PREFIX: &str = "$JS.API.";
 
-/// Filters of what is served. Anything else under [`PREFIX`] gets an error.
+/// Subject filters served to ordinary accounts. Any other subject under [`PREFIX`] gets an error.
 pub(crate) const SERVED: &[&str] = &[
     "INFO",
     "STREAM.CREATE.*",
@@ -42,7 +42,7 @@ pub(crate) const SERVED: &[&str] = &[
     "DIRECT.GET.*.>",
 ];
 
-/// What the system account is served.
+/// Subject filters served to the system account.
 pub(crate) const SYSTEM_SERVED: &[&str] = &[
     "META.LEADER.STEPDOWN",
     "SERVER.REMOVE",
@@ -59,7 +59,7 @@ pub(crate) fn is_admin_route(subject: &[u8]) -> bool {
     matches!(family, Some(b"AMQP" | b"KAFKA" | b"MQTT" | b"TOPIC"))
 }
 
-/// An operation and its operands, parts of the subject.
+/// An API operation, with operands borrowed from the subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Op<'a> {
     AccountInfo,
@@ -109,7 +109,7 @@ pub(crate) enum Op<'a> {
         stream: &'a str,
         consumer: &'a str,
     },
-    /// Another node is to lead.
+    /// Transfers the leadership of the stream's group.
     StreamStepDown {
         stream: &'a str,
     },
@@ -117,24 +117,24 @@ pub(crate) enum Op<'a> {
         stream: &'a str,
         consumer: &'a str,
     },
-    /// Another node is to lead the group of names.
+    /// Transfers the leadership of the metadata group.
     MetaStepDown,
-    /// A node is to have no replica of the stream any more.
+    /// Moves the stream's replica off a node.
     StreamPeerRemove {
         stream: &'a str,
     },
-    /// A node is to leave the cluster.
+    /// Removes a node from the cluster.
     ServerRemove,
-    /// Our own: what is to become of nodes.
+    /// Node administration, a Mainstem extension.
     Nodes(NodeVerb),
     /// A backup or restore.
     Transfer(Transfer<'a>),
-    /// A client pulls.
+    /// A pull request.
     Next {
         stream: &'a str,
         consumer: &'a str,
     },
-    /// What is wanted stands in the request.
+    /// A direct get whose selector is in the body.
     DirectGet {
         stream: &'a str,
     },
@@ -151,7 +151,7 @@ pub(crate) enum ControlVerb {
     Unpin,
 }
 
-/// What is done with nodes. nats-server has none of it.
+/// Node administration verbs. nats-server has none of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeVerb {
     List,
@@ -174,7 +174,7 @@ impl NodeVerb {
     }
 }
 
-/// The three ways to ask for a consumer.
+/// The three subject forms that create a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsumerSubject<'a> {
     /// `CONSUMER.CREATE.<stream>`
@@ -198,9 +198,9 @@ impl<'a> ConsumerSubject<'a> {
 }
 
 impl<'a> Op<'a> {
-    /// Reads a subject behind [`PREFIX`].
+    /// Parses a subject without its [`PREFIX`].
     pub(crate) fn parse(subject: &'a str) -> Option<Self> {
-        // The last one takes all that is left: a filter, or the subject of a message.
+        // The fifth part keeps the remaining tokens: a filter, or a message's subject.
         let mut parts = subject.splitn(5, '.');
         let mut next = || parts.next();
         let whole = match (next()?, next(), next(), next(), next()) {
@@ -241,7 +241,8 @@ impl<'a> Op<'a> {
         Some(whole)
     }
 
-    /// What answers it goes to the client's inbox by itself: messages, and words about them.
+    /// Whether messages and statuses go straight to the client's inbox, instead of a JSON response that the client's node
+    /// relays.
     pub(crate) fn is_answered_by_subject(&self) -> bool {
         matches!(
             self,
@@ -249,7 +250,7 @@ impl<'a> Op<'a> {
         )
     }
 
-    /// The stream that it is about.
+    /// The stream that the operation addresses, if any.
     pub(crate) fn stream(&self) -> Option<&'a str> {
         match *self {
             Self::AccountInfo

@@ -1,4 +1,4 @@
-//! Requests, acknowledgements and flow control, taken from the core on the publisher's worker.
+//! Taps that take API requests, acknowledgements and flow control replies from the core, on the publisher's worker.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -22,16 +22,16 @@ use super::{API_LEVEL, JetStream, Tapped, guard, pull, status};
 
 pub(super) const FLOW_CONTROL: &str = "$JS.FC.>";
 
-/// What comes in at the node that leads a stream's group is handed over on this channel, whatever it is: subjects tell.
+/// Link channel for messages forwarded to a stream's leader, which dispatches them by subject.
 pub(crate) const CHANNEL: u8 = 1;
 
-/// What comes in at a node without streams is handed over on this one: to whoever takes its subject here.
+/// Link channel for messages from a client-only node. The receiver passes them to the taps that match their subject.
 pub(crate) const GUEST_CHANNEL: u8 = 2;
 
 /// The channel of `nats trace` requests, which the NATS frontend handles.
 pub const TRACE_CHANNEL: u8 = 3;
 
-/// Adds the taps of an account.
+/// Installs an account's API taps.
 pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Tapped {
     let counts = Arc::<Counts>::default();
     let enabled = Arc::<AtomicBool>::default();
@@ -65,7 +65,7 @@ pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Tapped 
     }
 }
 
-/// Adds the tap of the system account, which has no streams: what concerns the whole cluster is asked there.
+/// Installs the tap of the system account, which has no streams but serves cluster-wide requests.
 pub(crate) fn add_system(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Option<TapId> {
     let tap = Arc::new(ApiTap {
         jetstream: Arc::clone(jetstream),
@@ -78,7 +78,7 @@ pub(crate) fn add_system(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> 
     account.add_tap(format!("{PREFIX}>").as_bytes(), tap)
 }
 
-/// Takes what other nodes hand over because this one leads, or because it has streams at all.
+/// Receives messages that other nodes forward, because this node leads the stream or because they store no streams.
 pub(crate) struct HandedOver(pub(crate) Weak<JetStream>);
 
 impl Forwarded for HandedOver {
@@ -113,8 +113,8 @@ impl JetStream {
     }
 }
 
-/// Hands a run over to the node that leads the stream's group, if that is another one; true: it is done with. What
-/// another node handed over goes no further at once: it may take this one for the leader, and this one that one.
+/// Forwards a run if another node leads the stream's group, and returns whether it did. A run that was already forwarded is not
+/// forwarded again here, since two nodes may each take the other for the leader.
 fn pass_on(jetstream: &JetStream, source: Source, place: Option<Place>, run: &Run<'_>) -> bool {
     match place {
         Some(Place::There(node)) if source.node == 0 => {
@@ -124,7 +124,7 @@ fn pass_on(jetstream: &JetStream, source: Source, place: Option<Place>, run: &Ru
     }
 }
 
-/// The account has JetStream from now on.
+/// Enables JetStream for an account.
 pub(crate) fn enable(account: &Account, tapped: &mut Tapped) {
     for filter in [ack::FILTER, FLOW_CONTROL] {
         let tap = Arc::clone(&tapped.acks) as Arc<dyn Tap>;
@@ -133,7 +133,7 @@ pub(crate) fn enable(account: &Account, tapped: &mut Tapped) {
     tapped.enabled.store(true, Ordering::Relaxed);
 }
 
-/// Requests to the API.
+/// The tap for API requests.
 struct ApiTap {
     jetstream: Arc<JetStream>,
     account: Arc<Account>,
@@ -176,7 +176,7 @@ impl Tap for ApiTap {
         if pass_on(&self.jetstream, source, place, run) {
             return;
         }
-        // Nobody leads, or who does is not reached: there will be somebody in a moment.
+        // There is no reachable leader, which is usually temporary.
         let is_unled = place.is_some_and(|place| place != Place::Here);
         if is_unled
             && self
@@ -226,13 +226,13 @@ impl Tap for ApiTap {
     }
 }
 
-/// A request, where it came in.
+/// An API request borrowed from the publisher's buffer.
 struct Asked<'a> {
     asker: Asker<'a>,
     reply: &'a [u8],
-    /// It wants a newer API than this one.
+    /// Whether it requires a newer API level than this server supports.
     too_new: bool,
-    /// A mirror answers this direct get for its origin.
+    /// Whether this direct get was redirected from an origin to its mirror.
     is_redirected: bool,
     body: &'a [u8],
 }
@@ -249,7 +249,7 @@ impl ApiTap {
         }
     }
 
-    /// Answers in JSON, because clients report "no responders" as "JetStream is not enabled".
+    /// Refuses an unserved subject with a JSON error, because clients report "no responders" as "JetStream is not enabled".
     fn refuse_route(&self, subject: &[u8], run: &Run<'_>) {
         if is_admin_route(run.subject) {
             return;
@@ -270,7 +270,8 @@ impl ApiTap {
         }
     }
 
-    /// Which node answers. A replica that has caught up can give messages as well as the one that leads.
+    /// Finds the node that serves a pull or direct get. Pulls need the leader, while any replica can serve a direct get after
+    /// catching up.
     fn place(&self, op: &Op<'_>) -> Option<Place> {
         let (streams, stream) = (self.streams()?, op.stream()?);
         let is_pull = matches!(op, Op::Next { .. });
@@ -307,7 +308,7 @@ impl ApiTap {
         }
     }
 
-    /// The consumer has the request.
+    /// Submits a pull request. Returns whether the stream service accepted it.
     fn pulled(&self, stream: &str, consumer: &str, request: PullRequest) -> bool {
         let streams = self.streams();
         streams.is_some_and(|streams| {
@@ -382,7 +383,7 @@ impl ApiTap {
 
 pub(super) const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";
 
-/// The headers want a level of the API that is above ours, or none that can be read.
+/// Whether the headers require an API level that is unsupported or cannot be parsed.
 pub(super) fn wants_newer(block: &[u8]) -> bool {
     let Some(wanted) = headers::value(block, REQUIRED_API_LEVEL) else {
         return false;
@@ -393,7 +394,7 @@ pub(super) fn wants_newer(block: &[u8]) -> bool {
     wanted.is_none_or(|level| level > API_LEVEL)
 }
 
-/// Acknowledgements, and answers to flow control requests.
+/// The tap for acknowledgements and flow control replies.
 pub(crate) struct AckTap {
     jetstream: Arc<JetStream>,
     account: Arc<Account>,
@@ -421,7 +422,7 @@ impl Tap for AckTap {
         if !run.subject.starts_with(ack::PREFIX.as_bytes()) {
             return self.flow_control(&streams, run);
         }
-        // Where nobody leads now, or somebody else since a moment ago, it waits for whoever does.
+        // If there is no leader, or it has just changed, the stream service holds the acknowledgement for the next one.
         let subject = AckSubject::parse(run.subject);
         for entry in run.entries {
             if puller::refuse(&self.jetstream, &self.account, run, entry) {
@@ -451,7 +452,7 @@ impl Tap for AckTap {
     }
 }
 
-/// The stream that an acknowledgement, or an answer to a flow control request, is about.
+/// The stream that an acknowledgement or flow control reply addresses.
 pub(super) fn stream_of(subject: &[u8]) -> Option<&str> {
     match AckSubject::parse(subject) {
         Some(subject) => Some(subject.stream),
@@ -459,7 +460,7 @@ pub(super) fn stream_of(subject: &[u8]) -> Option<&str> {
     }
 }
 
-/// `$JS.FC.<stream>.<consumer>.<id>`; the newer form has a domain and an account's hash in front.
+/// Parses `$JS.FC.<stream>.<consumer>.<id>`. The newer form has a domain and an account hash before the stream.
 fn flow_control_parts(subject: &[u8]) -> Option<(&str, &str, u64)> {
     let mut tokens = std::str::from_utf8(subject).ok()?.rsplitn(4, '.');
     let (id, consumer, stream) = (tokens.next()?, tokens.next()?, tokens.next()?);
@@ -467,7 +468,7 @@ fn flow_control_parts(subject: &[u8]) -> Option<(&str, &str, u64)> {
 }
 
 impl AckTap {
-    /// There is such a consumer.
+    /// Submits an acknowledgement. Returns false if the consumer is unknown.
     fn acknowledge(
         &self,
         streams: &Streams,

@@ -1,40 +1,39 @@
-//! Settings of the front, parsed and validated.
+//! Settings of the Kafka frontend, parsed and validated.
 
 use mainstem_net::config::TlsConfig;
 use mainstem_topics::Options;
 
-/// Where Kafka listens if nobody says so.
 pub const DEFAULT_PORT: u16 = 9092;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KafkaConfig {
-    /// Nothing listens otherwise.
+    /// Whether to listen for Kafka clients.
     pub enabled: bool,
-    /// Address to bind; `None`: all, and as long as there are no users, those of this machine only.
+    /// Address to bind; `None`: all interfaces, or only loopback while no users are configured.
     pub host: Option<String>,
     /// `None`: [`DEFAULT_PORT`], if it is free.
     pub port: Option<u16>,
-    /// `host:port` that clients are told to connect to; `None`: the address that is bound, or that they came by.
+    /// `host:port` advertised to clients; `None`: the bound address, or the local address of the client's connection.
     pub advertise: Option<String>,
     pub tls: Option<TlsConfig>,
     pub external: Option<ExternalConfig>,
     /// 0: no limit.
     pub max_connections: usize,
-    /// Longest request.
+    /// Maximum request size.
     pub max_request_bytes: usize,
-    /// Longest batch of records, as it is compressed.
+    /// Maximum size of a record batch, after compression.
     pub max_batch_bytes: usize,
-    /// Records of one answer.
+    /// Maximum size of the records in one Fetch response.
     pub max_fetch_bytes: usize,
-    /// A topic that a client asks for is made, if there is none.
+    /// Create missing topics when a client requests their metadata.
     pub auto_create: bool,
-    /// Partitions of a topic for which nobody said how many.
+    /// Default partition count of new topics.
     pub partitions: u32,
-    /// The longest timeout that a producer may give its transactions.
+    /// Maximum transaction timeout that a producer may request.
     pub max_transaction_ms: u64,
-    /// A member of a group of KIP-848 that is silent for so long is gone.
+    /// Session timeout of KIP-848 consumer group members.
     pub session_timeout_ms: u64,
-    /// Bounds of the session timeout that a classic group member asks for.
+    /// Bounds of the session timeout that a classic group member may request.
     pub min_session_ms: u64,
     pub max_session_ms: u64,
     /// Default retention of new topics; 0: unlimited.
@@ -42,12 +41,12 @@ pub struct KafkaConfig {
     pub retention_bytes: u64,
     /// How long unused committed offsets are kept; 0: forever.
     pub offsets_retention_ms: u64,
-    /// How long a client may take to log in.
+    /// Time limit for a client to authenticate.
     pub connect_timeout_ms: u64,
-    /// A connection on which nothing is asked for so long is closed.
+    /// A connection that sends no request for this long is closed.
     pub idle_timeout_ms: u64,
     pub write_deadline_ms: u64,
-    /// The server loads the fixtures there.
+    /// Directory from which the server loads Kafka fixtures.
     pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
@@ -82,7 +81,7 @@ impl Default for KafkaConfig {
             tls: None,
             external: None,
             max_connections: 0,
-            // As Kafka.
+            // Kafka's defaults.
             max_request_bytes: 100 << 20,
             max_batch_bytes: (1 << 20) + 12,
             idle_timeout_ms: 600_000,

@@ -1,4 +1,4 @@
-//! Why a connection ends.
+//! Reasons for closing a connection.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use mainstem_core::auth::AuthError;
 use mainstem_core::budget::Exhausted;
 use wire_kafka::Malformed;
 
-/// Why a connection ends. Kafka has no word for any of it: clients see the connection close, and the log says why.
+/// The reason for closing a connection. The Kafka protocol cannot report it, so it only appears in the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Ended {
     #[error("closed by the client")]
@@ -48,7 +48,7 @@ pub(crate) enum Ended {
 }
 
 impl Ended {
-    /// Something that an operator wants to hear of. Failed logins have been logged already.
+    /// Whether to log this as an error. Authentication failures have already been logged.
     pub(crate) fn is_trouble(&self) -> bool {
         !matches!(
             self,

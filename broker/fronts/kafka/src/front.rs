@@ -1,4 +1,4 @@
-//! What all connections of the front share.
+//! State shared by all Kafka connections.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::admin::brokers::Brokers;
 use crate::config::KafkaConfig;
 use crate::listener::Listener;
 
-/// Shared state of the front.
+/// Shared state of the Kafka frontend.
 pub struct Front {
     pub config: ArcSwap<KafkaConfig>,
     pub(crate) node: Arc<Node>,
@@ -35,13 +35,13 @@ pub struct Front {
     store: ArcSwapOption<Topics>,
     /// The topic service's background tasks.
     tasks: Mutex<JoinSet<()>>,
-    /// By [`Listener`].
+    /// Bound addresses, indexed by [`Listener`].
     listening: [ArcSwap<Listening>; 2],
     /// Also signals each reload of the configuration.
     pub(crate) stopping: watch::Sender<bool>,
 }
 
-/// What happened since the start, and what is there now.
+/// Counters since startup, and the number of open connections.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) open: AtomicUsize,
@@ -69,7 +69,7 @@ impl Front {
         }
     }
 
-    /// There are streams now; `None`: not any more, and there are no topics. Call it on the runtime that serves connections.
+    /// Starts the topic service on `streams`, or stops it on `None`. Must be called on the runtime that serves connections.
     pub fn set_streams(&self, streams: Option<(Arc<Streams>, Arc<TopicRoutes>)>) {
         let options = self.config.load().topic_options();
         let store = streams
@@ -90,14 +90,14 @@ impl Front {
         self.listening[listener as usize].store(Arc::new(listening));
     }
 
-    /// As [`Outlet::published`](mainstem_streams::Outlet::published).
+    /// Implements [`Outlet::published`](mainstem_streams::Outlet::published).
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         if let Some(store) = &*self.store.load() {
             store.published(outcomes);
         }
     }
 
-    /// As [`Outlet::unpack`](mainstem_streams::Outlet::unpack).
+    /// Implements [`Outlet::unpack`](mainstem_streams::Outlet::unpack).
     pub fn unpack(
         &self,
         batch: &Batch<'_>,
@@ -107,7 +107,7 @@ impl Front {
         count(&self.counts.topics.unreadable, records::unpack(batch, from, show));
     }
 
-    /// As [`Outlet::try_unpack`](mainstem_streams::Outlet::try_unpack).
+    /// Implements [`Outlet::try_unpack`](mainstem_streams::Outlet::try_unpack).
     pub fn try_unpack(
         &self,
         batch: &Batch<'_>,
@@ -119,7 +119,7 @@ impl Front {
         skipped.is_some()
     }
 
-    /// Handles another node's call.
+    /// Handles a request from another node.
     pub fn asked(self: &Arc<Self>, question: Bytes) -> Asked {
         let (store, address) = (self.store(), self.address());
         Box::pin(async move { calls::answer(store.as_deref(), &address, &question).await })

@@ -1,6 +1,6 @@
-//! The Kafka frontend: connections, SASL, request versions and response limits, on [`mainstem_topics`].
+//! The Kafka frontend: connections, SASL, request versions and response limits, on top of [`mainstem_topics`].
 //!
-//! A Kafka connection only receives responses, so it is a task of its own, unknown to the core's workers.
+//! A Kafka client only receives responses, so each connection is a standalone task that the core's workers do not manage.
 //! `acks=1` means the same as `acks=all`: fsynced on a majority.
 
 mod admin;

@@ -31,7 +31,7 @@ impl Listener {
         }
     }
 
-    /// Where [`Advertised::listeners`] has the port of this listener that is bound to `local`.
+    /// Returns the index in [`Advertised::listeners`] of this listener's port that is bound to `local`.
     pub(crate) fn index(self, front: &Front, local: SocketAddr) -> usize {
         2 * self as usize + usize::from(self.is_plaintext_port(front, local))
     }
@@ -68,7 +68,7 @@ fn split(address: &str) -> (String, Option<u16>) {
 }
 
 impl Front {
-    /// What this node tells the others about its listeners.
+    /// Returns the listener addresses and rack that this node reports to its peers.
     pub fn address(&self) -> Advertised {
         let mut own = Advertised {
             rack: self.rack.clone(),

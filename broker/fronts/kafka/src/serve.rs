@@ -1,4 +1,4 @@
-//! The front's ports, and what a reload and a stop mean for its clients.
+//! The frontend's listening ports, configuration reload and shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use crate::connection::serve;
 use crate::front::Front;
 use crate::listener::Listener;
 
-/// Time between two looks at whether all clients have gone.
+/// Interval between checks that all clients have disconnected.
 const LOOK: Duration = Duration::from_millis(20);
 
 impl Served for Front {
@@ -27,7 +27,7 @@ impl Served for Front {
         accept(self, Listener::Internal, bound)
     }
 
-    /// Each connection looks at its own user.
+    /// Applies the new configuration and wakes every connection, so that each rechecks its user.
     async fn reload(&self, config: KafkaConfig) {
         if let Some(store) = self.store() {
             store.reload(config.topic_options());

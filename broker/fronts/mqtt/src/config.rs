@@ -1,54 +1,53 @@
-//! Settings of the front, parsed and validated.
+//! Validated configuration of the MQTT frontend.
 
 use mainstem_mqtt_store::store::{DEFAULT_RETURN_GRACE_MS, Limits};
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
-/// No packet of MQTT is longer.
+/// The largest packet that MQTT can encode.
 pub const MAX_PACKET_BYTES: usize = 268_435_460;
 
-/// Where MQTT listens if nobody says so.
 pub const DEFAULT_PORT: u16 = 1883;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MqttConfig {
-    /// Nothing listens otherwise.
+    /// Whether to open any listener.
     pub enabled: bool,
-    /// Address to bind; `None`: all, and as long as there are no users, those of this machine only.
+    /// Address to bind. `None` means all interfaces, or only loopback while no users are configured.
     pub host: Option<String>,
-    /// `None`: [`DEFAULT_PORT`], if it is free.
+    /// `None` means [`DEFAULT_PORT`], if it is free.
     pub port: Option<u16>,
     pub tls: Option<TlsConfig>,
     pub websocket: Option<WebsocketConfig>,
-    /// 0: no limit.
+    /// 0 means unlimited.
     pub max_connections: usize,
     pub max_packet_bytes: usize,
-    /// QoS 1 and 2 messages that a client may have under way.
+    /// Maximum number of unacknowledged QoS 1 and 2 publishes from a client.
     pub receive_maximum: u16,
-    /// The same towards a client, which may want fewer.
+    /// Maximum number of unacknowledged QoS 1 and 2 deliveries to a client. The client may request fewer.
     pub max_inflight: u16,
-    /// Messages that wait in memory for a client that has as many under way as it takes; more wait in the log.
+    /// Messages queued in memory for a client whose in-flight window is full. Further ones are read from the stream later.
     pub max_queued: usize,
-    /// QoS 1 and 2 messages that wait for a client that is away; the oldest ones go. 0: no limit.
+    /// Maximum backlog of QoS 1 and 2 messages for an offline session. The oldest are dropped first. 0 means unlimited.
     pub max_session_messages: u64,
-    /// The same in bytes, as streams count them.
+    /// The same limit in bytes, as streams count them.
     pub max_session_bytes: u64,
-    /// Topic aliases that a client may use.
+    /// Number of topic aliases that a client may use.
     pub max_topic_aliases: u16,
     pub max_subscriptions: usize,
     pub max_topic_levels: usize,
     pub max_topic_bytes: usize,
-    /// Longest time without a packet that a client may ask for; 0: no limit.
+    /// Largest keep alive that a client may request. 0 means unlimited.
     pub max_keep_alive_s: u16,
-    /// Longest time that a session outlives its connection.
+    /// Upper limit on the session expiry interval.
     pub max_session_expiry_s: u32,
-    /// How long the clients of a node that has ended may take to come back before their wills go out.
+    /// Time that the clients of a stopped node have to reconnect before their wills are published.
     pub return_grace_ms: u64,
-    /// Time between two values of each `$SYS` topic; 0: there are none.
+    /// Interval between updates of the `$SYS` topics. 0 disables them.
     pub sys_interval_ms: u64,
-    /// How long a client may take from its first byte to CONNECT.
+    /// Time that a new connection has to send CONNECT.
     pub connect_timeout_ms: u64,
     pub write_deadline_ms: u64,
-    /// The server loads the fixtures there.
+    /// Directory from which the server loads fixtures.
     pub fixtures_dir: Option<std::path::PathBuf>,
 }
 

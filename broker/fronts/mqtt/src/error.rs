@@ -1,4 +1,4 @@
-//! Why a connection ends, in MQTT's codes.
+//! Close reasons, and their MQTT reason codes.
 
 use std::borrow::Cow;
 
@@ -11,23 +11,23 @@ use wire_mqtt::{ProtocolError, ReasonCode};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloseReason {
     Ended(Ended),
-    /// The client said goodbye; its will is published only if it asked for that.
+    /// The client sent DISCONNECT. Its will is published only if it requested that.
     Disconnected {
         with_will: bool,
     },
-    /// The client took nothing of what it was sent for too long.
+    /// The client did not read its output within the write deadline.
     WriteDeadline,
-    /// A client of 5.0 is told the code, one of 3.x sees the connection end.
+    /// The server closes the connection with a reason code. Once connected, only MQTT 5 clients receive the code.
     Told {
         code: ReasonCode,
         why: Cow<'static, str>,
     },
 }
 
-/// Another node has the session: what is known of it here counts no more.
+/// Close text when another node already owns the session, so that the local state is obsolete.
 pub(crate) const ELSEWHERE: &str = "session taken over on another node";
 
-/// Another node waits for the session.
+/// Close text when another node is waiting for this one to hand the session over.
 pub(crate) const HANDED_OVER: &str = "session taken over by a new connection";
 
 impl CloseReason {
@@ -36,12 +36,12 @@ impl CloseReason {
         Self::Told { code, why }
     }
 
-    /// The code's own words say all.
+    /// A close reason whose text is the code's standard name.
     pub(crate) fn code(code: ReasonCode) -> Self {
         Self::told(code, code.name())
     }
 
-    /// The words for logs.
+    /// The text for logs.
     pub fn name(&self) -> &str {
         match self {
             Self::Ended(Ended::Closed) => "closed by the client",
@@ -106,7 +106,7 @@ impl Close for CloseReason {
     }
 }
 
-/// What a client is told of an error of a stream.
+/// The reason code for a stream error.
 pub(crate) fn code_of(error: &Error) -> ReasonCode {
     match error {
         Error::AccountResourcesExceeded
@@ -119,7 +119,7 @@ pub(crate) fn code_of(error: &Error) -> ReasonCode {
     }
 }
 
-/// What a client is told instead that is not in yet. CONNACK lacks some codes of DISCONNECT, and clients take them for malformed.
+/// Maps a code to one that is valid in CONNACK. Clients treat DISCONNECT-only codes there as malformed.
 pub(crate) fn in_connack(code: ReasonCode) -> ReasonCode {
     match code {
         ReasonCode::SERVER_SHUTTING_DOWN => ReasonCode::SERVER_UNAVAILABLE,

@@ -1,4 +1,4 @@
-//! What all connections of the front share, on every worker.
+//! State shared by all MQTT connections on all workers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::admin::sys::Sys;
 use crate::admin::trace::Traces;
 use crate::config::MqttConfig;
 
-/// Shared state of the front.
+/// Shared state of the MQTT frontend.
 pub struct Front {
     pub node: Arc<Node>,
     pub(crate) open: Open,
@@ -27,21 +27,21 @@ pub struct Front {
     pub(crate) traces: Arc<Traces>,
 }
 
-/// Rare events since the start.
+/// Counters of infrequent events since startup.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) connections: AtomicU64,
     pub(crate) refused: AtomicU64,
     pub(crate) slow_consumers: AtomicU64,
     pub(crate) stalls: AtomicU64,
-    /// Messages that a client may not publish.
+    /// Publishes denied by authorization.
     pub(crate) denied: AtomicU64,
-    /// Messages that a client could not be sent: too large for it, or without a topic.
+    /// Messages not delivered because they were too large for the client or had no valid topic.
     pub(crate) dropped: AtomicU64,
-    /// Messages whose time was over before their client took them.
+    /// Messages that expired before delivery.
     pub(crate) expired: AtomicU64,
     pub(crate) wills: AtomicU64,
-    /// Connections at once, at most.
+    /// Peak number of concurrent connections.
     pub(crate) most_clients: AtomicU64,
 }
 
@@ -63,7 +63,7 @@ impl Front {
         }
     }
 
-    /// There are streams now; `None`: not any more, and clients get QoS 0.
+    /// Sets or clears the store. Without one, clients are limited to QoS 0.
     pub fn set_store(self: &Arc<Self>, store: Option<Arc<Store>>) {
         if let Some(store) = &store {
             store.configure(&self.config.load().store_limits());
@@ -74,7 +74,7 @@ impl Front {
         self.store.store(store);
     }
 
-    /// Puts a new configuration in force.
+    /// Applies a new configuration.
     pub(crate) fn configure(&self, config: MqttConfig) {
         if let Some(store) = self.store() {
             store.configure(&config.store_limits());

@@ -1,4 +1,4 @@
-//! The front's ports, and what a reload and a stop mean for its clients.
+//! The frontend's listeners, and the handling of reloads and shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::connection::dispatch::Session;
 use crate::error::CloseReason;
 use crate::front::Front;
 
-/// What browsers have to be told; the second by clients of MQTT 3.1.
+/// Accepted WebSocket subprotocols. MQTT 3.1 clients use the second.
 const SUBPROTOCOLS: &[&str] = &["mqtt", "mqttv3.1"];
 
 pub(crate) fn ports(config: &MqttConfig) -> Ports<'_> {

@@ -1,4 +1,4 @@
-//! A connection as the administration service lists it.
+//! Exposes NATS connections to the administration service.
 
 use front_common::Pair;
 use front_common::census::{Listed, Profile, Subscribed};
@@ -28,7 +28,7 @@ impl Listed for Session {
         conn.all_subscriptions()
             .into_iter()
             .map(move |subscription| Subscribed {
-                // An inbox's name is all that keeps other users from its responses.
+                // Hide inbox names, because only their secrecy keeps other users from reading the responses.
                 target: text(if subscription.filter().starts_with(b"_INBOX.") {
                     b"_INBOX.>"
                 } else {

@@ -1,4 +1,4 @@
-//! Gathers snapshots of this front for monitoring.
+//! Gathers snapshots of this frontend for monitoring.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::monitor::snapshot::{
 };
 use crate::monitor::{ConnectionsWanted, MonitorSource};
 
-/// The front as monitoring sees it.
+/// The frontend's data source for the monitoring endpoints.
 pub struct Collector {
     front: Arc<Front>,
     monitoring: MonitoringAddress,
@@ -187,7 +187,7 @@ fn convert(traffic: mainstem_core::Traffic) -> Traffic {
     }
 }
 
-/// Connections of the calling worker.
+/// Snapshots of the calling worker's connections.
 fn open_connections(subscriptions: bool) -> Vec<ConnSnapshot> {
     let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
     pairs
@@ -196,7 +196,7 @@ fn open_connections(subscriptions: bool) -> Vec<ConnSnapshot> {
         .collect()
 }
 
-/// A connection that ends now, for this reason.
+/// The snapshot of a connection that is closing for `reason`.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) -> ConnSnapshot {
     let end = End {
         at: SystemTime::now(),

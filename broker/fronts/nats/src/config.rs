@@ -1,67 +1,66 @@
-//! Settings of the NATS front, already parsed and validated.
+//! Settings of the NATS frontend, already parsed and validated.
 
 use mainstem_net::config::{ListenAddr, TlsConfig, WebsocketConfig};
 
-/// Settings of the NATS front. Defaults are nats-server's.
+/// Settings of the NATS frontend. The defaults are nats-server's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NatsConfig {
     pub listen: ListenAddr,
     /// `listen` is not bound; the WebSocket port is unaffected. Default false.
     pub is_port_off: bool,
-    /// `host:port` that INFO shows to clients instead of the address bound.
+    /// The `host:port` that INFO advertises instead of the bound address.
     pub client_advertise: Option<String>,
-    /// Name of this server; its id when empty.
+    /// The server's name; if empty, its ID is used.
     pub server_name: String,
     pub tls: Option<TlsConfig>,
     /// With TLS configured, accept clients that do not use it. Default false.
     pub allow_non_tls: bool,
     pub websocket: Option<WebsocketConfig>,
-    /// Largest payload with headers, bytes. Default 1 MiB, at most 64 MiB.
+    /// Maximum size of payload plus headers. Default 1 MiB, at most 64 MiB.
     pub max_payload_bytes: usize,
-    /// Longest protocol line, bytes. Default 4096.
+    /// Maximum length of a protocol line. Default 4096.
     pub max_control_line_bytes: usize,
-    /// Connections at once. Default 65,536; 0: no limit.
+    /// Maximum concurrent connections. Default 65,536; 0 means unlimited.
     pub max_connections: usize,
-    /// Every client is one too many, as with `max_connections: 0` in nats-server's file. Default false.
+    /// Rejects all connections, like `max_connections: 0` in a nats-server configuration. Default false.
     pub admits_nobody: bool,
-    /// Subscriptions of a connection. Default 0: no limit.
+    /// Maximum subscriptions per connection. Default 0: unlimited.
     pub max_subscriptions: usize,
-    /// Tokens in a subscription's subject. Default 0: no limit.
+    /// Maximum tokens in a subscription's subject. Default 0: unlimited.
     pub max_subject_tokens: usize,
-    /// TLS handshakes begun in a second, beyond which connections are turned away. Default 0: no limit.
+    /// Maximum TLS handshakes per second; excess connections are rejected. Default 0: unlimited.
     pub max_connections_per_second: u32,
     /// Idle time before the server sends PING. Default 120,000 ms.
     pub ping_interval_ms: u64,
     /// Unanswered PINGs before the connection is stale. Default 2.
     pub max_pings_out: u32,
-    /// How long a flush may take before the consumer is slow. Default 10,000 ms.
+    /// Time that a write may block before the client counts as a slow consumer. Default 10,000 ms.
     pub write_deadline_ms: u64,
-    /// How long a client may take to authenticate. Default 2,000 ms.
+    /// Time allowed for a client to authenticate. Default 2,000 ms.
     pub auth_timeout_ms: u64,
     /// Refuse headers. Default false.
     pub no_header_support: bool,
-    /// Lame duck: whole length (default 120,000 ms) and time before the first close (default 10,000 ms).
+    /// Lame duck mode: total duration (default 120,000 ms) and delay before the first close (default 10,000 ms).
     pub lame_duck_duration_ms: u64,
     pub lame_duck_grace_ms: u64,
     /// Leave `connect_urls` out of INFO.
     pub no_advertise: bool,
-    /// What of messages stands in the log, where it has every protocol line.
     pub trace: TraceConfig,
-    /// The server loads the fixtures there.
+    /// The directory from which the server loads fixtures.
     pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
-/// What of messages is logged with their protocol lines.
+/// Controls how much of each message protocol tracing logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TraceConfig {
-    /// Headers, and no payloads.
+    /// Logs headers but not payloads.
     pub headers_only: bool,
-    /// Longest part of a message, bytes. Default 0: no limit.
+    /// Maximum bytes logged per message. Default 0: unlimited.
     pub max_payload_bytes: usize,
 }
 
 impl NatsConfig {
-    /// How many connections there may be at once.
+    /// The effective connection limit.
     pub(crate) fn most_connections(&self) -> usize {
         match self.max_connections {
             _ if self.admits_nobody => 0,

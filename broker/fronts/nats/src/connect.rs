@@ -1,10 +1,10 @@
-//! CONNECT: what a client says about itself.
+//! Parses the options of CONNECT.
 
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Options of CONNECT. As in nats-server, each CONNECT of a connection changes only what it names, keys match in any
-/// case, `null` changes nothing, and unknown keys are skipped.
+/// Options of CONNECT. As in nats-server, a repeated CONNECT changes only the options that it contains, keys are
+/// case-insensitive, `null` changes nothing, and unknown keys are ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectOptions {
     pub verbose: bool,
@@ -48,16 +48,16 @@ impl Default for ConnectOptions {
     }
 }
 
-/// The text is no JSON object, or a value has the wrong type.
+/// The text is not a JSON object, or a value has the wrong type.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{0}")]
 pub struct BadConnect(pub String);
 
 impl ConnectOptions {
-    /// Takes over what `json` names.
+    /// Applies the options in `json`.
     ///
     /// # Errors
-    /// The text is no JSON object, or a value has the wrong type.
+    /// The text is not a JSON object, or a value has the wrong type.
     pub fn update(&mut self, json: &[u8]) -> Result<(), BadConnect> {
         let value: Value = serde_json::from_slice(json).map_err(|error| BadConnect(error.to_string()))?;
         let object = match value {

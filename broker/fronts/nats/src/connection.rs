@@ -1,4 +1,4 @@
-//! NATS on the connections that all fronts share.
+//! Adapts NATS sessions to the connection driver that all frontends share.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -22,10 +22,10 @@ use crate::trace::Written;
 use crate::{encoder, ops, session, trace};
 
 pub(crate) type Connection = front_common::Connection<Session>;
-/// The front on one worker.
+/// The frontend's per-worker state.
 pub type Local = front_common::Local<Session>;
 
-/// What was written and is not in the log yet, by connection.
+/// Bytes written to traced connections and not yet logged, by connection ID.
 #[derive(Default)]
 pub struct Traced(pub(crate) RefCell<HashMap<u64, Written>>);
 

@@ -1,4 +1,4 @@
-//! MSG and HMSG frames for the core.
+//! Encodes the core's deliveries as MSG and HMSG frames.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -7,16 +7,16 @@ use mainstem_core::{Encoder, Entry, LONG_SUBJECT_BYTES, Run};
 use mainstem_message::{nats, reply};
 use wire_nats::encode;
 
-/// Subjects that clients are sent are no longer: some cut their connection at a line above `max_control_line`. Other protocols
-/// have longer ones.
+/// Longest subject delivered to NATS clients. Other protocols allow longer subjects, but some NATS clients disconnect on a line
+/// above `max_control_line`.
 static MAX_SUBJECT_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
-/// Deliveries that were left out for it.
+/// Number of deliveries skipped because the subject exceeded `MAX_SUBJECT_BYTES`.
 static TOO_LONG: AtomicU64 = AtomicU64::new(0);
 
-/// What a line has beside the subject, and a reply subject of usual length.
+/// Space reserved in a control line for everything but the subject, including a typical reply subject.
 const LINE_BYTES: usize = 128;
 
-/// Clients take lines of so many bytes.
+/// Derives the subject length limit from the longest control line that clients accept.
 pub(crate) fn set_max_line(bytes: usize) {
     let most = bytes.saturating_sub(LINE_BYTES).max(LONG_SUBJECT_BYTES);
     MAX_SUBJECT_BYTES.store(most, Ordering::Relaxed);
@@ -28,17 +28,15 @@ pub(crate) fn too_long() -> u64 {
 
 /// Writes deliveries for clients with or without header support.
 pub struct NatsEncoder {
-    /// The client takes `HMSG`; otherwise headers are left out.
+    /// Whether the client accepts `HMSG`. If not, headers are omitted.
     headers: bool,
 }
 
-/// For clients that support headers.
 pub static WITH_HEADERS: NatsEncoder = NatsEncoder { headers: true };
-/// For clients that do not.
 pub static WITHOUT_HEADERS: NatsEncoder = NatsEncoder { headers: false };
 
 impl NatsEncoder {
-    /// Writes the control line and the decoded `headers` of a message whose block has tags.
+    /// Writes the control line and the decoded `headers` for a message whose header block has protocol-specific tags.
     fn converted_head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8], headers: &[u8]) {
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
         let headers = if self.headers { headers } else { b"" };
@@ -62,7 +60,7 @@ impl NatsEncoder {
 
 impl Encoder for NatsEncoder {
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]) {
-        // Messages of one run differ in little; where only the body does, the line before is copied again.
+        // Consecutive messages of equal size without a reply subject or headers have the same control line, so it is copied.
         let mut line_at = 0..0;
         let mut line_size = usize::MAX;
         for entry in run.entries {

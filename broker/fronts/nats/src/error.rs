@@ -1,4 +1,4 @@
-//! Why a connection ends, in nats-server's words.
+//! Close reasons, with nats-server's names and error texts.
 
 use mainstem_core::budget::Exhausted;
 use wire_nats::ProtocolError;
@@ -9,9 +9,9 @@ pub enum CloseReason {
     ClientClosed,
     AuthenticationTimeout,
     AuthenticationViolation,
-    /// The client said something that is no protocol, or has no arguments that make sense.
+    /// The client sent an unknown operation or invalid arguments.
     Protocol(ProtocolError),
-    /// CONNECT or INFO held no JSON object.
+    /// The argument of CONNECT or INFO was not a JSON object.
     BadJson(String),
     /// The client sent `-ERR`.
     ClientError(String),
@@ -19,7 +19,7 @@ pub enum CloseReason {
     NoRespondersWithoutHeaders,
     MaxConnections,
     MaxAccountConnections,
-    /// It has more than its account allows since a reload.
+    /// A reload lowered the account's limit below the connection's subscription count.
     MaxSubscriptions,
     SlowConsumerPending {
         pending_bytes: usize,
@@ -29,14 +29,14 @@ pub enum CloseReason {
     Write(String),
     Read(String),
     ServerShutdown,
-    /// A reload took the user's right to be here.
+    /// A reload revoked the user's credentials.
     CredentialsChanged,
-    /// An operator asked for it.
+    /// An operator closed the connection.
     Kicked,
 }
 
 impl CloseReason {
-    /// The text of the `-ERR` that goes out first.
+    /// Text of the `-ERR` sent before closing, if any.
     pub fn client_text(&self) -> Option<&'static str> {
         Some(match self {
             Self::AuthenticationTimeout => "Authentication Timeout",
@@ -53,7 +53,7 @@ impl CloseReason {
         })
     }
 
-    /// nats-server's name for it, as `/connz?state=closed` shows it.
+    /// nats-server's name for the reason, as shown by `/connz?state=closed`.
     pub fn name(&self) -> &'static str {
         match self {
             Self::ClientClosed => "Client Closed",
@@ -79,13 +79,12 @@ impl CloseReason {
         }
     }
 
-    /// The client is still there, and reads what it is told last.
+    /// Whether the client is still connected and reading, so that a final message can reach it.
     pub fn is_heard(&self) -> bool {
         let is_gone = matches!(self, Self::ClientClosed | Self::Read(_) | Self::Write(_));
         !is_gone && !self.is_slow_consumer()
     }
 
-    /// The client did not keep up.
     pub fn is_slow_consumer(&self) -> bool {
         matches!(
             self,
@@ -118,7 +117,7 @@ impl CloseReason {
 
 impl From<Exhausted> for CloseReason {
     fn from(_: Exhausted) -> Self {
-        // Clients reconnect after this error, but give up after one that they do not know.
+        // Clients reconnect after this error, but stop for good after an unknown one.
         Self::StaleConnection
     }
 }

@@ -1,4 +1,4 @@
-//! What all connections of the NATS front share, on every worker.
+//! State shared by all NATS connections on all workers.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,17 +21,17 @@ use crate::info::Info;
 use crate::journey;
 use crate::monitor::snapshot::{ClusterSnapshot, ConnSnapshot};
 
-/// Closed connections that monitoring remembers, as nats-server.
+/// Number of closed connections kept for monitoring, as in nats-server.
 const MAX_CLOSED: usize = 10_000;
 
-/// Shared state of the front.
+/// Shared state of the NATS frontend.
 pub struct Front {
     pub node: Arc<Node>,
     pub(crate) open: Open,
     pub config: ArcSwap<NatsConfig>,
-    /// Users, as all fronts know them.
+    /// The user database, shared by all frontends.
     pub access: Arc<Access>,
-    /// Public key of this process, new with each start.
+    /// Public NKey of this process, generated at each start.
     pub server_id: String,
     pub start: SystemTime,
     pub system_account: String,
@@ -44,15 +44,15 @@ pub struct Front {
     pub slow_consumers: AtomicU64,
     pub stale_connections: AtomicU64,
     pub stalls: AtomicU64,
-    /// Published about the way of messages.
+    /// Number of message trace reports published.
     pub(crate) reports: AtomicU64,
     closed: Mutex<VecDeque<ConnSnapshot>>,
 }
 
-/// Looks at the other nodes.
+/// Returns the current state of the cluster, for monitoring.
 type LookAtCluster = Box<dyn Fn() -> ClusterSnapshot + Send + Sync>;
 
-/// `host:port` of all nodes of the cluster that clients may turn to, this one among them.
+/// `host:port` of every node that clients may connect to, including this one.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectUrls {
     pub tcp: Vec<String>,
@@ -99,35 +99,35 @@ impl Front {
         }
     }
 
-    /// Says where the listeners are, once.
+    /// Records the bound listener addresses. Only the first call has an effect.
     pub fn set_listening(&self, listening: Listening) {
-        // A second call would contradict what clients were told already.
+        // A second call would contradict the INFO already sent to clients.
         let _ = self.listening.set(listening);
     }
 
-    /// Says which cluster the node is part of, once, and how monitoring looks at it.
+    /// Records the cluster's name and the monitoring callback. Only the first call has an effect.
     pub fn set_cluster(
         self: &Arc<Self>,
         name: &str,
         look: impl Fn() -> ClusterSnapshot + Send + Sync + 'static,
     ) {
-        // A node is part of one cluster for as long as it runs.
+        // A node cannot change clusters while it runs.
         let _ = self.cluster.set(Box::new(look));
         self.jetstream_context
             .set_cluster(name, Arc::<Self>::downgrade(self));
     }
 
-    /// The cluster's name; `None`: the node is alone.
+    /// The cluster's name, or `None` on a standalone node.
     pub fn cluster(&self) -> Option<&str> {
         self.jetstream_context.cluster()
     }
 
-    /// The other nodes; `None`: the node is alone.
+    /// The state of the peers, or `None` on a standalone node.
     pub fn cluster_snapshot(&self) -> Option<ClusterSnapshot> {
         self.cluster.get().map(|look| look())
     }
 
-    /// Where clients of the cluster may turn to; INFO tells them from now on.
+    /// Sets the `connect_urls` that INFO advertises from now on.
     pub fn set_connect_urls(&self, urls: ConnectUrls) {
         self.connect_urls.store(Arc::new(urls));
     }
@@ -136,12 +136,12 @@ impl Front {
         self.listening.get().cloned().unwrap_or_default()
     }
 
-    /// JetStream, if it is served.
+    /// The JetStream service, if enabled.
     pub fn jetstream(&self) -> Option<Arc<JetStream>> {
         self.jetstream_context.jetstream()
     }
 
-    /// The name clients see: the configured one, else the id.
+    /// The configured server name, or the server ID if none is set.
     pub fn server_name(&self) -> String {
         self.jetstream_context.server_name()
     }
@@ -154,7 +154,7 @@ impl Front {
         self.lame_duck.store(true, Ordering::Relaxed);
     }
 
-    /// INFO as it is the same for all clients.
+    /// Builds the INFO fields that are the same for all clients.
     pub fn info(&self, websocket: bool) -> Info {
         let config = self.config.load();
         let listening = self.listening();
@@ -215,7 +215,7 @@ impl Front {
         closed.push_back(snapshot);
     }
 
-    /// Connections that were closed lately, oldest first.
+    /// Recently closed connections, oldest first.
     pub fn closed(&self) -> Vec<ConnSnapshot> {
         self.closed.lock().iter().cloned().collect()
     }
@@ -237,7 +237,7 @@ impl Peers for Front {
     }
 }
 
-/// Host and port of `client_advertise` (or the WebSocket's), if it is set. Without a port it is the one bound.
+/// Host and port of `client_advertise`, or of the WebSocket `advertise`, if set. The port defaults to the bound one.
 fn advertised(config: &NatsConfig, websocket: bool, bound: u16) -> Option<(String, u16)> {
     let advertise = match &config.websocket {
         Some(ws) if websocket => ws.advertise.as_deref()?,

@@ -1,4 +1,4 @@
-//! From an accepted socket to an authenticated identity.
+//! The initial INFO and the authentication of CONNECT.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::front::Front;
 use crate::info::Info;
 use crate::session::Session;
 
-/// What was said to a client before its TLS handshake.
+/// The client ID and nonce sent in the INFO that precedes the TLS handshake.
 pub struct Greeting {
     pub id: u64,
     pub nonce: String,
@@ -49,13 +49,13 @@ impl Greeter for NatsGreeter {
     }
 }
 
-/// Eleven random bytes in base64, as nats-server's.
+/// Eleven random bytes in base64, as in nats-server.
 pub fn nonce() -> String {
     let bytes: [u8; 11] = rand::random();
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// INFO for one client.
+/// Builds the INFO for one client.
 pub fn client_info(front: &Front, id: u64, nonce: &str, peer: SocketAddr, websocket: bool) -> Info {
     let mut info = front.info(websocket);
     info.client_id = id;
@@ -80,7 +80,7 @@ pub(crate) fn endpoint<'a>(config: &'a NatsConfig, facts: &'a Facts) -> Endpoint
     }
 }
 
-/// Checks what CONNECT (or nothing at all) showed.
+/// Authenticates the credentials from CONNECT, which are empty if the client sent none.
 pub fn check(front: &Front, label: &str, facts: &Facts, session: &Session) -> Login {
     let options = &session.options;
     let signature = URL_SAFE_NO_PAD

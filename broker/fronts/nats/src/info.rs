@@ -1,8 +1,8 @@
-//! The INFO line (`server.Info` of nats-server; field order as theirs).
+//! The INFO line: nats-server's `server.Info`, in the same field order.
 
 use serde::Serialize;
 
-/// What INFO tells a client. Options that do not apply are left out.
+/// Body of INFO. Fields that do not apply are omitted.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Info {
     pub server_id: String,
@@ -33,7 +33,6 @@ pub struct Info {
     pub client_ip: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub nonce: String,
-    /// Name of the cluster.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub cluster: Box<str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,7 +47,7 @@ pub struct Info {
     pub remote_account: String,
     #[serde(skip_serializing_if = "is_false")]
     pub acc_is_sys: bool,
-    /// JetStream API level that is built; 0: left out.
+    /// The supported JetStream API level. Omitted if 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub api_lvl: u32,
 }

@@ -1,4 +1,4 @@
-//! Go's `%q`, in which nats-server quotes subjects and queues in its error texts.
+//! Go's `%q` formatting, which nats-server uses for subjects and queue names in error texts.
 
 /// `text` as a Go string literal.
 pub fn quote(text: &[u8]) -> String {

@@ -1,4 +1,4 @@
-//! Opens the front's listeners, and closes the front: at once, or as a lame duck.
+//! The frontend's lifecycle: binding listeners, reloading, and shutting down immediately or in lame duck mode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::handshake::{NatsGreeter, endpoint};
 use crate::ops;
 use crate::session::Session;
 
-/// The front could not start.
+/// An error that prevents the frontend from starting or reloading.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("Error listening on port: {host}:{port}, {error:?}: {error}", error = source.to_string())]
@@ -33,7 +33,7 @@ pub enum StartError {
     Security(#[from] mainstem_net::security::SecurityError),
 }
 
-/// A running front.
+/// A running frontend.
 pub struct Serving {
     pub front: Arc<Front>,
     security: SharedSecurity,
@@ -41,24 +41,25 @@ pub struct Serving {
     accepting: Accepting,
 }
 
-/// A new configuration whose certificates are loaded.
+/// A new configuration with its certificates loaded.
 pub struct Renewed {
     config: NatsConfig,
     security: Security,
     websocket: Option<Security>,
 }
 
-/// Bound sockets that nobody is accepted on yet.
+/// Listeners that are bound but not yet accepting.
 pub struct Bound {
     client: Option<Listener>,
     security: SharedSecurity,
     websocket: Option<(Listener, SharedSecurity)>,
 }
 
-/// Binds all sockets of the front, and loads what their security needs. Connections share `places` with those of other listeners.
+/// Binds the frontend's listeners and loads their certificates. `permits` limits connections, and is shared with other
+/// listeners.
 ///
 /// # Errors
-/// An address is taken or not ours; a certificate cannot be used.
+/// An address cannot be bound, or a certificate is unusable.
 pub fn bind(config: &NatsConfig, places: &Arc<Semaphore>) -> Result<Bound, StartError> {
     let client = match config.is_port_off {
         true => None,
@@ -99,7 +100,7 @@ fn client_security(config: &NatsConfig) -> Result<Security, StartError> {
 }
 
 impl Bound {
-    /// Accepts connections. Call it on the runtime that runs handshakes, after the workers have started.
+    /// Starts accepting connections. Must be called on the runtime that runs handshakes, after the workers have started.
     pub fn serve(self, front: Arc<Front>) -> Serving {
         front
             .node
@@ -126,12 +127,11 @@ impl Bound {
 }
 
 impl Serving {
-    /// No new connections from now on.
     pub async fn stop_accepting(&mut self) {
         self.accepting.stop().await;
     }
 
-    /// Lame duck: tells clients to go elsewhere, waits for `grace`, then closes them over the rest of `whole`.
+    /// Announces lame duck mode, waits for `grace`, then closes the connections gradually over the rest of `total`.
     pub async fn lame_duck(&mut self, whole: Duration, grace: Duration) {
         self.stop_accepting().await;
         if self.front.open.count() == 0 {
@@ -152,7 +152,7 @@ impl Serving {
         self.close_all(&CloseReason::ServerShutdown).await;
     }
 
-    /// Drain: as [`Serving::lame_duck`], but ends as soon as the last client has gone, and after `timeout` at last.
+    /// Announces lame duck mode, and waits up to `timeout` for clients to leave before closing the remaining connections.
     pub async fn drain(&mut self, timeout: Duration) {
         self.stop_accepting().await;
         self.front.tell_lame_duck().await;
@@ -160,15 +160,14 @@ impl Serving {
         self.close_all(&CloseReason::ServerShutdown).await;
     }
 
-    /// Closes all connections.
     pub async fn close_all(&self, reason: &CloseReason) {
         close_all::<Session>(&self.front, reason).await;
     }
 
-    /// Makes ready what a new configuration needs.
+    /// Loads the certificates of a new configuration, without applying it.
     ///
     /// # Errors
-    /// A certificate cannot be used.
+    /// A certificate is unusable.
     pub fn renew(&self, config: NatsConfig) -> Result<Renewed, StartError> {
         let security = client_security(&config)?;
         let websocket = config.websocket.as_ref().map(Security::with_websocket);
@@ -180,9 +179,8 @@ impl Serving {
         })
     }
 
-    /// Puts a new configuration in force, as far as it can be changed while running: limits, timers, TLS files,
-    /// users. Clients whose user is gone or changed are cut; the others get their new
-    /// permissions.
+    /// Applies the reloadable parts of a new configuration: limits, timers, TLS files and users. Clients whose user was removed
+    /// or whose credentials changed are disconnected. The others get their new permissions.
     pub async fn reload(&self, renewed: Renewed) {
         self.security.store(Arc::new(renewed.security));
         if let (Some(shared), Some(websocket)) = (&self.websocket_security, renewed.websocket) {
@@ -195,7 +193,7 @@ impl Serving {
         self.front.broadcast_info().await;
     }
 
-    /// Closes as many connections as there are beyond what the configuration allows.
+    /// Closes connections in excess of `max_connections`.
     async fn close_surplus(&self) {
         let most = self.front.config.load().most_connections();
         let open = self.front.node.ask_all(|_| open_pairs::<Session>().count()).await;
@@ -209,13 +207,14 @@ impl Serving {
 }
 
 impl Front {
-    /// Tells clients to go elsewhere.
+    /// Sends an INFO that asks clients to reconnect to another node.
     async fn tell_lame_duck(&self) {
         self.set_lame_duck();
         self.send_info().await;
     }
 
-    /// Tells all clients that take it at any time what is new. Who was told to go elsewhere would take it for that again.
+    /// Sends an updated INFO to all clients that accept asynchronous INFO. Skipped in lame duck mode, where clients would take
+    /// it as a second lame duck notice.
     pub async fn broadcast_info(&self) {
         if !self.is_lame_duck() {
             self.send_info().await;
@@ -228,7 +227,7 @@ impl Front {
             for pair in local.pairs() {
                 let takes_info = {
                     let session = pair.connection.session.borrow();
-                    // Before its first PONG a client expects nothing else.
+                    // Until its first PONG, a client expects nothing else.
                     session.first_pong_sent && session.options.protocol >= 1
                 };
                 if takes_info {
@@ -262,7 +261,7 @@ fn reload_worker() {
             .map(|()| Principal::clone(connected));
         drop(session);
         match renewed {
-            // As nats-server: clients that are told of an error may take it for final, and these only have to come back.
+            // Close without `-ERR`, as nats-server does: clients may treat an error as fatal, and these only need to reconnect.
             Err(AuthError::NoAccess) => pair.connection.close(CloseReason::ClientClosed),
             Err(AuthError::ConnectionLimit) => pair.connection.close(CloseReason::MaxAccountConnections),
             Err(_) => pair.connection.close(CloseReason::CredentialsChanged),

@@ -1,4 +1,4 @@
-//! The protocol of one connection: commands in, effects out. No IO.
+//! The protocol state machine of one connection. It does no I/O.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -22,17 +22,17 @@ use crate::journey;
 use crate::ops;
 use crate::trace;
 
-/// State of one connection's conversation.
+/// Protocol state of one connection.
 pub struct Session {
     pub options: Box<ConnectOptions>,
     pub(crate) limits: Limits,
-    /// CONNECT came (or stood in for by the `no_auth_user`).
+    /// Whether CONNECT was received, or the client was admitted as the `no_auth_user` without it.
     pub(crate) connected: bool,
-    /// It may do nothing but CONNECT yet.
+    /// Whether the client must still authenticate. Until then, only CONNECT is allowed.
     pub(crate) awaits_auth: bool,
     pub(crate) identity: Option<Connected>,
     pub(crate) nonce: String,
-    /// A password is being checked elsewhere; commands wait.
+    /// A password verification running on another thread. Commands are paused until it completes.
     pub(crate) verifying: Option<Pending>,
     pub(crate) pings_out: u32,
     pub(crate) last_ping: Option<Instant>,
@@ -73,7 +73,7 @@ impl Session {
         }
     }
 
-    /// Takes over the limits that are configured now, the account's where it is narrower.
+    /// Applies the configured limits, using the account's payload limit if it is lower.
     pub(crate) fn take_limits(&mut self, config: &NatsConfig) {
         self.limits.max_control_line = config.max_control_line_bytes;
         let account = self
@@ -84,7 +84,7 @@ impl Session {
         self.limits.max_payload = config.max_payload_bytes.min(account);
     }
 
-    /// How many subscriptions its account allows the connection.
+    /// The account's limit on subscriptions per connection.
     pub(crate) fn max_subscriptions(&self) -> usize {
         self.identity
             .as_ref()
@@ -93,7 +93,7 @@ impl Session {
     }
 }
 
-/// The beginning: INFO (unless it went out before TLS), limits, timers.
+/// Starts a session: sends INFO (unless it was sent before TLS), checks the connection limit and schedules the timers.
 pub(crate) fn open(connection: &Connection, conn: &Rc<Conn>, greeted: bool) {
     let front = &connection.local.front;
     front.total_connections.fetch_add(1, Ordering::Relaxed);
@@ -119,10 +119,10 @@ pub(crate) fn open(connection: &Connection, conn: &Rc<Conn>, greeted: bool) {
     connection.local.worker.finish_batch();
 }
 
-/// Handles all whole commands of `data`. `shared` is the same buffer where it is reference-counted.
+/// Handles all complete commands in `data`. `shared` is the same buffer, if it is reference-counted.
 ///
 /// # Errors
-/// The connection has to end.
+/// The connection must be closed.
 pub(crate) fn process(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -153,9 +153,9 @@ pub(crate) fn process(
             }
         };
         used += len;
-        // Who only answers PING is asked again: else every second one would be left out.
+        // PONG does not count as activity. Otherwise every second PING to an idle client would be skipped.
         is_active |= !matches!(command, Command::Pong);
-        // What is seldom called gets copies: a command whose address is taken is not kept in registers.
+        // Cold functions take the command by value, because taking its address would keep it out of registers.
         if mode.trace {
             trace::incoming(connection, conn, command, &data[used - len..used]);
         }
@@ -183,7 +183,7 @@ pub(crate) fn process(
     Ok(Progress { used, needs })
 }
 
-/// What of the session the loop over commands looks at.
+/// Session fields cached for the command loop.
 struct Mode {
     limits: Limits,
     awaits_auth: bool,
@@ -308,7 +308,7 @@ fn send<'a>(
     }
 }
 
-/// Sends `-ERR`, and stays open.
+/// Sends `-ERR` without closing the connection.
 pub(crate) fn send_error(connection: &Connection, conn: &Rc<Conn>, text: &str) {
     connection
         .local
@@ -330,7 +330,7 @@ fn complain(connection: &Connection, conn: &Conn, error: ProtocolError) -> Close
     CloseReason::Protocol(error)
 }
 
-/// Waits for the password check that paused the session.
+/// Waits for the password verification that paused the session.
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
     let answer = {
         let mut session = connection.session.borrow_mut();
@@ -350,7 +350,7 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
     Poll::Ready(())
 }
 
-/// Nobody listens on `subject`: tells the requester, if it asked to be told.
+/// Sends a "no responders" status for `subject`, if the client opted in.
 pub(crate) fn no_responders(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], reply: &[u8]) {
     if !connection
         .session
@@ -367,7 +367,7 @@ pub(crate) fn no_responders(connection: &Connection, conn: &Rc<Conn>, subject: &
     }
 }
 
-/// The connection ended: log, count, remember.
+/// Logs and counts a closed connection, and records it for monitoring.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     let front = &connection.local.front;
     let label = connection.label(conn);

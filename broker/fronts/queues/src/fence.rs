@@ -1,14 +1,16 @@
-//! What a leader has delivered may come late, when the next one has delivered it again and the client is done with it.
+//! Fences off deliveries from a former leader, which may arrive after the new leader has redelivered the message and the client
+//! has settled it.
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use mainstem_streams::Lead;
 
-/// Nothing is under way between nodes for so long. Terms begin anew where a group in memory has forgotten everything.
+/// Longer than any message is in flight between nodes. The fence must expire because terms restart when an in-memory group loses
+/// its state.
 const HOLDS: Duration = Duration::from_secs(60);
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
 
-/// The latest lead that a reader got something of, and since when.
+/// The latest leadership that a reader received a delivery from, and when it was first seen.
 #[derive(Debug, Default)]
 pub(crate) struct Fence(Option<(Lead, Instant)>);
 
@@ -25,7 +27,7 @@ impl Fence {
             .take_if(|(latest, since)| lead.term < latest.term && age() + CLOCK_SKEW < since.elapsed());
     }
 
-    /// A delivery came. False: the client is not to get it, since it may be settled.
+    /// Whether to pass a delivery to the client. One from a former leader is rejected, because it may already be settled.
     pub(crate) fn admits(&mut self, lead: Lead, now: impl FnOnce() -> Instant) -> bool {
         let is_unknown = lead == Lead::default();
         if is_unknown || self.0.is_some_and(|(latest, _)| latest == lead) {

@@ -1,4 +1,4 @@
-//! What all connections of the front share, on every worker.
+//! State shared by all AMQP connections on all workers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,9 +15,9 @@ use mainstem_routing::Routes;
 
 use crate::serve::Protocol;
 
-/// Shared state of the front.
+/// Shared state of the AMQP frontend.
 pub struct Front<P: Protocol> {
-    /// New with each start of the process: part of the names of inboxes.
+    /// Random ID of this process, new with each start. Used in inbox names.
     pub start: u64,
     pub node: Arc<Node>,
     pub open: Open,
@@ -28,14 +28,14 @@ pub struct Front<P: Protocol> {
     store: ArcSwapOption<Backend>,
 }
 
-/// Rare events since the start.
+/// Counters of infrequent events since startup.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub connections: AtomicU64,
     pub refused: AtomicU64,
     pub slow_consumers: AtomicU64,
     pub stalls: AtomicU64,
-    /// Connections that the broker closed for an error.
+    /// Connections that the broker closed because of an error.
     pub errors: AtomicU64,
 }
 
@@ -58,7 +58,7 @@ impl<P: Protocol> Front<P> {
         }
     }
 
-    /// There are streams now; `None`: not any more, and there are no queues.
+    /// Sets or clears the store. Without one, there are no queues.
     pub fn set_store(&self, store: Option<Arc<Backend>>) {
         self.store.store(store);
     }

@@ -1,5 +1,6 @@
-//! Somebody who reads a queue: it asks the queue's consumer for as many messages as a client takes, and says what became of them.
-//! What the client has not acknowledged when it goes is another one's at once.
+//! A client's reader of a queue: pulls as many messages as the client can accept, and forwards its acknowledgements.
+//!
+//! When the reader closes, its unacknowledged messages are requeued immediately.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,57 +14,58 @@ use mainstem_streams::{AckKind, Place, PullRequest, Said, StreamRef, Streams, Wi
 use crate::consumers::Options;
 use crate::fence::Fence;
 
-/// Messages that are asked for at once.
+/// Maximum messages in one pull request.
 pub const MAX_ASKED: u32 = 256;
-/// How long a request for messages stands; then it is made again, as it may be lost.
+/// A pull request is repeated after this long, in case it was lost.
 const STANDS: Duration = Duration::from_secs(10);
-/// It ends only so long after that: a reader without a request is no consumer.
+/// Extra lifetime of a pull request beyond its repeat interval. A reader without a pending request does not count as a consumer.
 const OVERLAP: Duration = Duration::from_secs(1);
-/// How often claims are renewed, well within the consumer's acknowledgement timeout.
+/// Interval for renewing the claims on unacknowledged messages, well within the consumer's acknowledgement timeout.
 const RENEWAL: Duration = Duration::from_secs(300);
-/// What is said of a delivery that two leaders have got out of step. It counts although the client did not get it: the message may be
-/// under way once more, or come behind later ones, and only a redelivery may do that.
+/// Requeues a delivery that is stale or surplus after a leader change. It counts as delivered although the client did not get
+/// it: the message may be duplicated or reordered, which only a redelivery may be.
 const OUT_OF_STEP: AckKind = AckKind::Nak { delay_ns: 0 };
 
 pub struct Reader {
-    /// What the client asked for, which it must remain permitted to consume.
+    /// The client's declaration, which is re-checked against its permissions after a reload.
     wish: Wish,
     pub(crate) auto_ack: bool,
     stream: StreamRef,
     inbox: Bytes,
-    /// Messages that the client takes without acknowledging them.
+    /// Maximum unacknowledged messages.
     prefetch: u32,
     /// The highest prefetch so far: an earlier request may still be served.
     max_open: u32,
     is_withdrawn: bool,
-    /// Its client's buffer is full. Deliveries are requeued until it asks again, which keeps their order.
+    /// The client's buffer is full. Deliveries are requeued until the next pull request, which keeps their order.
     pub(crate) is_overrun: bool,
     renewed: Instant,
-    /// Message numbers, each with a time by which it had been delivered.
+    /// Delivery numbers, each with a time by which it had been delivered. Used for the consumer timeout.
     delivered_by: VecDeque<(u64, Instant)>,
-    /// Which node leads the queue, as far as it was told what is here.
+    /// The queue's leader at the last tick.
     place: Place,
-    /// Messages that were asked for and did not come. 0 where that is not known: the leader counts no request twice.
+    /// Messages requested but not yet received. Resetting it to 0 when in doubt is safe, because the leader does not count a
+    /// request twice.
     asked: u32,
-    /// The consumer's sequence of the last delivery that came.
+    /// The consumer sequence of the last delivery received.
     seen: u64,
     since: Instant,
     last: u64,
-    /// The queue was told that what has numbers up to this came; up to the second one it is told next.
+    /// The highest delivery number claimed with the leader so far, and the highest to claim on the next tick.
     told: u64,
     next_told: u64,
-    /// What the client has, by numbers in the order in which it got it.
+    /// The client's unacknowledged messages, by delivery number.
     open: BTreeMap<u64, Held>,
-    /// What the client does not get, and what becomes of it.
+    /// Deliveries withheld from the client, each with the acknowledgement to send for it.
     passed: Vec<(Held, AckKind)>,
-    /// Its way through a queue that keeps what is read: what is acknowledged makes room, and nothing else.
+    /// Set for a stream queue, where an acknowledgement only grants credit.
     course: Option<Course>,
     pub(crate) fence: Fence,
     _presence: Option<Arc<Presence>>,
 }
 
 impl Reader {
-    /// Whoever reads listens at the inbox already.
+    /// The caller must already be subscribed to `inbox`.
     pub(crate) fn new(
         backend: &Backend,
         wish: Wish,
@@ -110,7 +112,6 @@ impl Reader {
         &self.wish
     }
 
-    /// What was read stays.
     pub fn is_of_log(&self) -> bool {
         self.course.is_some()
     }
@@ -119,7 +120,7 @@ impl Reader {
         &self.stream
     }
 
-    /// As far as this node has heard. A queue tells only those readers that wait for a message.
+    /// Checks this node's metadata, because a deleted queue notifies only the readers that have a pending request.
     pub(crate) fn is_of_deleted(&self, streams: &Streams) -> bool {
         streams.by_id(self.stream.id()).is_none()
     }
@@ -128,33 +129,32 @@ impl Reader {
         &self.inbox
     }
 
-    /// Messages that the client has.
     pub fn open_count(&self) -> usize {
         self.open.len()
     }
 
-    /// A message came. `is_done`: nobody is to get it any more. `is_wanted`: the client takes it. Gives the number that it has for
-    /// the client, if it is given to it.
+    /// Handles a delivery. `is_done`: the message was already acknowledged. `is_wanted`: the client can accept it. Returns its
+    /// delivery number if it is to be sent to the client.
     pub fn arrived(&mut self, held: Held, is_done: bool, is_wanted: bool) -> Option<u64> {
         if self.is_of_log() {
             return is_wanted.then(|| self.take(held));
         }
         if !self.fence.admits(held.lead, Instant::now) {
-            // Who has handed over has named this client as its owner.
+            // The former leader's handover named this client as the message's owner, so requeue it unless the client has it.
             if self.open.values().all(|known| known.seq != held.seq) {
                 self.passed.push((held, OUT_OF_STEP));
             }
         } else if is_done {
             self.pass(held, AckKind::Ack);
         } else if held.delivered > 1 && self.has(held) {
-            // The client is at work on it, and the leader before this one did not tell.
+            // The client already has the message, but the previous leader did not pass that on.
             self.came(held);
         } else if !is_wanted || self.is_overrun || self.is_withdrawn {
             self.pass(held, AckKind::Unseen);
         } else if self.open.len() < self.max_open as usize {
             return Some(self.take(held));
         } else {
-            // Two leaders have sent what one was asked for.
+            // Two leaders have both served the same request.
             self.pass(held, OUT_OF_STEP);
         }
         None
@@ -172,13 +172,13 @@ impl Reader {
         self.last
     }
 
-    /// A message came that the client does not get.
+    /// Withholds a delivery from the client, and queues `kind` as its acknowledgement.
     pub fn pass(&mut self, held: Held, kind: AckKind) {
         self.came(held);
         self.passed.push((held, kind));
     }
 
-    /// The client has the message already. It is known as this delivery from now on.
+    /// If the client already has this message, records the new delivery in place of the old one and returns true.
     fn has(&mut self, held: Held) -> bool {
         let Some((&number, known)) = self.open.iter_mut().find(|(_, known)| known.seq == held.seq) else {
             return false;
@@ -188,23 +188,23 @@ impl Reader {
         true
     }
 
-    /// The request for messages is over.
     pub(crate) fn request_ended(&mut self) {
         self.asked = 0;
     }
 
-    /// There is no consumer: nothing is asked for until [`request_ended`](Self::request_ended), or for a while.
+    /// Called when the queue's consumer is missing. Suspends pull requests until [`request_ended`](Self::request_ended), or
+    /// until the request goes stale.
     pub(crate) fn has_no_consumer(&mut self) {
         self.asked = u32::MAX;
         self.since = Instant::now();
     }
 
-    /// The client is done with a message.
+    /// Removes a message that the client has settled.
     pub(crate) fn remove(&mut self, number: u64) -> Option<Held> {
         self.open.remove(&number)
     }
 
-    /// The same with all before it.
+    /// Removes all messages up to and including `number`.
     pub(crate) fn remove_up_to(&mut self, number: u64) -> Vec<Held> {
         let later = self.open.split_off(&number.saturating_add(1));
         std::mem::replace(&mut self.open, later).into_values().collect()
@@ -216,23 +216,24 @@ impl Reader {
         }
     }
 
-    /// Says what became of messages that the client did not get.
+    /// Sends the acknowledgements for withheld deliveries.
     pub(crate) fn say_passed(&mut self, streams: &Streams) {
         for (held, kind) in std::mem::take(&mut self.passed) {
-            // The next delivery has the same count, so the inbox tells whose this was. No confirmation has the number 0.
+            // The next delivery has the same count, so the reply subject identifies the owner of this one. No confirmation uses
+            // the number 0.
             let owner = (kind == AckKind::Unseen).then(|| [&self.inbox[..], b".0"].concat().into());
             self.say(streams, held, kind, owner);
         }
     }
 
-    /// Acknowledges all that the client has.
+    /// Acknowledges all of the client's unacknowledged messages.
     pub fn acknowledge_all(&mut self, streams: &Streams) {
         for held in std::mem::take(&mut self.open).into_values() {
             self.say(streams, held, AckKind::Ack, None);
         }
     }
 
-    /// Somebody else may have all that the client has.
+    /// Requeues all of the client's unacknowledged messages.
     pub fn give_back(&self, streams: &Streams) {
         for &held in self.open.values() {
             self.say(streams, held, AckKind::Nak { delay_ns: 0 }, None);
@@ -248,7 +249,7 @@ impl Reader {
         (self.prefetch, self.max_open) = (prefetch, self.max_open.max(prefetch));
     }
 
-    /// Stops consuming. The client keeps what it has, and what is on its way is requeued.
+    /// Stops consuming. The client keeps its unacknowledged messages, and deliveries in flight are requeued.
     pub(crate) fn withdraw(&mut self, streams: &Streams) {
         if !std::mem::replace(&mut self.is_withdrawn, true) && !self.is_of_log() {
             self.close_window(streams, self.seen);
@@ -266,7 +267,7 @@ impl Reader {
         streams.say(&self.stream, CONSUMER, Said::Pull(request));
     }
 
-    /// Ends a reader whose inbox is unsubscribed. `is_flushed`: the client's socket has taken all deliveries.
+    /// Closes a reader whose inbox is already unsubscribed. `is_flushed`: all deliveries were written to the client's socket.
     pub fn close(&mut self, backend: &Backend, is_flushed: bool) {
         match self.auto_ack && is_flushed {
             true => self.acknowledge_all(&backend.streams),
@@ -286,7 +287,7 @@ impl Reader {
             .keys()
             .next()
             .filter(|_| !self.auto_ack && !self.is_of_log())?;
-        // Only marks that cover an open message are kept.
+        // Keep only the timestamps that cover an unacknowledged message.
         let mut from = oldest;
         self.delivered_by.retain(|&(number, _)| {
             self.open
@@ -305,7 +306,7 @@ impl Reader {
         (self.delivered_by.front()?.1.elapsed() >= timeout).then_some(timeout)
     }
 
-    /// Asks for more if the client takes more than was asked for, and `most` at most.
+    /// Tops up the pull request to the client's free prefetch capacity, but to at most `limit`.
     pub(crate) fn ask_up_to(&mut self, streams: &Streams, most: usize) {
         self.is_overrun = false;
         self.course.iter().for_each(Course::resume);
@@ -338,7 +339,7 @@ impl Reader {
         streams.say(&self.stream, CONSUMER, Said::Pull(request));
     }
 
-    /// Asks for one message, if there is one now.
+    /// Requests a single message without waiting.
     pub fn ask_once(&mut self, streams: &Streams) {
         let request = PullRequest {
             batch: 1,
@@ -350,12 +351,13 @@ impl Reader {
         streams.say(&self.stream, CONSUMER, Said::Pull(request));
     }
 
-    /// Its request for messages does not stand any more.
+    /// Whether the pull request is due to be repeated.
     fn is_stale(&self) -> bool {
         self.since.elapsed() >= STANDS
     }
 
-    /// To be called twice a second: says what the client has to those who may not know. True: more is to be asked for.
+    /// Call it twice a second. Claims the client's messages with the current leader, and returns whether a new pull request is
+    /// needed.
     pub(crate) fn follow(&mut self, streams: &Streams) -> bool {
         if self.is_of_log() {
             return false;
@@ -369,18 +371,18 @@ impl Reader {
             self.renewed = Instant::now();
         }
         if is_another && !self.open.is_empty() && (self.is_withdrawn || !is_of_consumer(&self.inbox)) {
-            // Its claims have made it a consumer to the new leader.
+            // The claims registered this reader as a consumer with the new leader, so undo that.
             self.close_window(streams, u64::MAX);
         }
         if is_another {
             self.asked = 0;
         }
-        // Its request may have been lost.
+        // The pull request may have been lost.
         is_another || self.is_stale()
     }
 
-    /// Says of what the client has for a while that it came: deliveries may be lost between nodes. `is_new`: the leader knows of
-    /// none.
+    /// Confirms receipt of the messages that have been unacknowledged for a whole tick, because deliveries can be lost between
+    /// nodes. With `claim_all`, confirms all of them, as a new leader needs.
     fn tell(&mut self, streams: &Streams, is_new: bool) {
         let (after, up_to) = match is_new {
             true => (0, self.last),

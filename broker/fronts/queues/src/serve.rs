@@ -1,4 +1,4 @@
-//! The front's ports, and what a reload and a stop mean for its clients.
+//! The frontend's listeners, and the handling of reloads and shutdown.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub trait Protocol: Session<Front = Front<Self>, Greeting = (), Close: Sync> {
     type Config: Clone + Send + Sync;
     /// Further state that all connections share.
     type State: Default + Send + Sync;
-    /// Without and with WebSocket.
+    /// The connection type names for TCP and for WebSocket.
     const CONNECTION_TYPES: [&'static str; 2];
 
     fn is_enabled(config: &Self::Config) -> bool;

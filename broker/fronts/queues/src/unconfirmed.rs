@@ -1,4 +1,4 @@
-//! What was said of messages and is not known to be stored yet.
+//! A connection's acknowledgements that are not yet confirmed as committed.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
@@ -10,38 +10,38 @@ use mainstem_streams::{AckKind, StreamRef, Streams};
 
 use crate::reader::Reader;
 
-/// How long a confirmation may take before the same is said again, and before the client is told that nobody knows.
+/// An unconfirmed acknowledgement is resent at this interval, and its outcome is reported as unknown after the timeout.
 const PAUSE: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What was said of a message.
+/// An acknowledgement that awaits confirmation.
 struct Said {
-    /// Who waits for it.
+    /// The client frame that waits for the confirmation.
     frame: u64,
     stream: StreamRef,
     held: Held,
     kind: AckKind,
-    /// Where it is confirmed.
+    /// The subject on which the confirmation arrives.
     reply: Bytes,
     since: Instant,
-    /// When it was said last.
+    /// The time of the last send.
     last: Instant,
 }
 
-/// All of a connection's, by the numbers of the confirmations.
+/// A connection's pending acknowledgements, by confirmation number.
 #[derive(Default)]
 pub struct Unconfirmed {
     said: BTreeMap<u64, Said>,
-    /// The messages among them that were acknowledged.
+    /// The messages whose pending acknowledgement is a positive one.
     acknowledged: HashSet<(StreamId, u64), foldhash::fast::RandomState>,
     last: u64,
 }
 
 impl Unconfirmed {
-    /// Says it for a frame, whose number [`confirmed`](Self::confirmed) gives back.
+    /// Sends an acknowledgement for `frame`, which [`confirmed`](Self::confirmed) later returns.
     pub fn say(&mut self, streams: &Streams, reader: &Reader, (held, kind): (Held, AckKind), frame: u64) {
         self.last += 1;
-        // Below the inbox of who has the message.
+        // The reply subject extends the inbox of the reader that has the message.
         let reply: Bytes = [&reader.inbox()[..], format!(".{}", self.last).as_bytes()]
             .concat()
             .into();
@@ -66,27 +66,27 @@ impl Unconfirmed {
         self.said.is_empty()
     }
 
-    /// The frame that said it.
+    /// Removes a confirmed acknowledgement and returns its frame.
     pub fn confirmed(&mut self, number: u64) -> Option<u64> {
         let said = self.said.remove(&number)?;
         self.acknowledged.remove(&(said.stream.id(), said.held.seq));
         Some(said.frame)
     }
 
-    /// A message was acknowledged, and that is not confirmed.
+    /// Whether the message has an unconfirmed positive acknowledgement.
     pub fn has(&self, stream: &StreamRef, seq: u64) -> bool {
         self.acknowledged.contains(&(stream.id(), seq))
     }
 
-    /// The confirmations that will never come and need not: their queues are deleted, with the messages.
+    /// The confirmation numbers whose queues were deleted. They will never be confirmed, and need not be.
     pub fn of_deleted(&self, streams: &Streams) -> Vec<u64> {
         let said = self.said.iter();
         let gone = said.filter(|(_, said)| streams.by_id(said.stream.id()).is_none());
         gone.map(|(&number, _)| number).collect()
     }
 
-    /// The leader that was told may be gone, or somebody else may have a message meanwhile: the same is said again. Gives the
-    /// frame that this has been no use to for too long.
+    /// Resends overdue acknowledgements, since the leader may have changed or redelivered the message. Returns the frame of one
+    /// that has timed out, if any.
     pub fn say_again(&mut self, streams: &Streams) -> Option<u64> {
         for said in self.said.values_mut() {
             if said.since.elapsed() >= PATIENCE {

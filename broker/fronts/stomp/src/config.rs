@@ -1,15 +1,14 @@
-//! Settings of the front, parsed and validated.
+//! Settings of the STOMP frontend, parsed and validated.
 
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
-/// Where STOMP listens if nobody says so.
 pub const DEFAULT_PORT: u16 = 61_613;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StompConfig {
-    /// Nothing listens otherwise.
+    /// Whether to listen for STOMP clients.
     pub enabled: bool,
-    /// Address to bind; `None`: all, and as long as there are no users, those of this machine only.
+    /// Address to bind; `None`: all interfaces, or only loopback while no users are configured.
     pub host: Option<String>,
     /// `None`: [`DEFAULT_PORT`], if it is free.
     pub port: Option<u16>,
@@ -17,20 +16,20 @@ pub struct StompConfig {
     pub websocket: Option<WebsocketConfig>,
     /// 0: no limit.
     pub max_connections: usize,
-    /// Longest frame, from its command to its NUL.
+    /// Maximum frame size, from the command to the terminating NUL.
     pub max_frame_bytes: usize,
     pub max_headers: usize,
-    /// Longest header with its name.
+    /// Maximum size of one header, including its name.
     pub max_header_bytes: usize,
     pub max_subscriptions: usize,
-    /// Messages of a queue that one subscription may have without acknowledging them.
+    /// Maximum number of unacknowledged queue messages per subscription.
     pub max_prefetch: u32,
-    /// What the open transactions of a connection hold.
+    /// Maximum total size of a connection's open transactions.
     pub max_transaction_bytes: usize,
-    /// How long a client may take from its first byte to the end of CONNECT.
+    /// Time limit for a new client to complete its CONNECT frame.
     pub connect_timeout_ms: u64,
     pub write_deadline_ms: u64,
-    /// The server loads the fixtures there.
+    /// Directory from which the server loads STOMP fixtures.
     pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
@@ -44,7 +43,7 @@ impl Default for StompConfig {
             tls: None,
             websocket: None,
             max_connections: 0,
-            // As RabbitMQ.
+            // RabbitMQ's default.
             max_frame_bytes: 4 << 20,
             max_headers: 100,
             max_header_bytes: 16 << 10,

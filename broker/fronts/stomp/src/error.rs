@@ -1,4 +1,4 @@
-//! Why a connection ends, in the words of an ERROR.
+//! Reasons for closing a connection, and the ERROR frames that report them.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -11,34 +11,33 @@ use mainstem_streams::error::Error;
 use wire_stomp::selector::SelectorError;
 use wire_stomp::{Frame, ProtocolError};
 
-/// What of a frame an ERROR repeats.
+/// Maximum size of the offending frame's excerpt in an ERROR.
 const MAX_REPEATED_BYTES: usize = 2048;
 
-/// Why a connection was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloseReason {
     Ended(Ended),
-    /// The client said goodbye.
+    /// The client sent DISCONNECT.
     Disconnected,
-    /// The client took nothing of what it was sent for too long.
+    /// The socket stayed unwritable past the write deadline.
     WriteDeadline,
-    /// It knows none of the versions that are known here.
+    /// The client accepts none of the supported protocol versions.
     UnknownVersion,
     Told(Arc<Told>),
 }
 
-/// What an ERROR says.
+/// The contents of an ERROR frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
     pub(crate) kind: Kind,
     pub(crate) message: Cow<'static, str>,
-    /// The `receipt` of the frame that was wrong.
+    /// The `receipt` header of the offending frame.
     pub(crate) receipt: Option<Box<str>>,
-    /// That frame's command and headers.
+    /// The offending frame's command and headers.
     pub(crate) frame: String,
 }
 
-/// For WebSocket, which has codes.
+/// Category of an error, which selects the WebSocket close code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Stopping,
@@ -47,7 +46,7 @@ pub(crate) enum Kind {
     Refused,
 }
 
-/// Why a frame can not be done. The connection ends.
+/// The reason for rejecting a frame. Every rejection closes the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error(transparent)]
@@ -89,7 +88,7 @@ impl Refusal {
         Self::session("queues are unavailable: streams are disabled (streams.enabled)")
     }
 
-    /// Ends the connection for a frame.
+    /// Converts this rejection of `frame` into the reason for closing the connection.
     pub(crate) fn of(self, frame: &Frame<'_>) -> CloseReason {
         let kind = match self {
             Self::Protocol(_) | Self::Selector(_) => Kind::Protocol,
@@ -104,7 +103,7 @@ impl Refusal {
     }
 }
 
-/// The frame as a text without its body, and without what may be secret.
+/// Renders a frame's command and headers for an ERROR body. Returns nothing for CONNECT, which contains credentials.
 fn repeated(frame: &Frame<'_>) -> String {
     if matches!(frame.command.name(), "CONNECT" | "STOMP") {
         return String::new();
@@ -112,7 +111,7 @@ fn repeated(frame: &Frame<'_>) -> String {
     let mut text = format!("{}\n", frame.command);
     for (name, value) in frame.headers.iter() {
         if text.len() + name.len() + value.len() < MAX_REPEATED_BYTES {
-            // A text takes all that is written to it.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{name}:{value}");
         }
     }
@@ -133,7 +132,7 @@ impl CloseReason {
         Self::told(Kind::Refused, message, None)
     }
 
-    /// The words for logs.
+    /// Returns a description for the log.
     pub fn name(&self) -> &str {
         match self {
             Self::Ended(Ended::Closed) => "closed by the client",

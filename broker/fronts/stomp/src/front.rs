@@ -16,18 +16,18 @@ use crate::connection::dispatch::Session;
 use crate::consume::subscribe;
 use crate::error::{CloseReason, Kind};
 
-/// A frame of who is not let in yet.
+/// Maximum frame size before authentication.
 const HELLO_BYTES: usize = 64 << 10;
 
 pub type Front = front_queues::Front<Session>;
 
 #[derive(Default)]
 pub struct State {
-    /// Set on a cluster node without streams.
+    /// Set on a client-only cluster node, which stores no streams.
     pub guest: ArcSwapOption<Guest>,
 }
 
-/// What a client may send, before and after it was let in.
+/// Returns the parser limits for a client before or after authentication.
 pub(crate) fn limits(front: &Front, is_known: bool) -> Limits {
     let config = front.config.load();
     let most = if is_known { usize::MAX } else { HELLO_BYTES };

@@ -1,10 +1,10 @@
-//! The STOMP front: 1.0, 1.1 and 1.2 on the hot core and on replicated queues.
+//! The STOMP frontend: versions 1.0, 1.1 and 1.2, on the in-memory routing core and on replicated queues.
 //!
-//! Owns sessions, subscriptions, receipts and transactions. `/topic/a.b` is the subject `a.b`, live, so clients of other
-//! protocols see the same messages. `/queue/q` is a work-queue stream with one consumer, whose deliveries belong to the
-//! connections that got them. It must never know another front, or a disk.
+//! Owns sessions, subscriptions, receipts and transactions. `/topic/a.b` is the live subject `a.b`, so clients of other
+//! protocols see the same messages. `/queue/q` is a work-queue stream with one consumer, and each delivery belongs to the
+//! connection that received it. This crate must not depend on another frontend or access the disk.
 //!
-//! Reference: <https://stomp.github.io/stomp-specification-1.2.html>; destinations and headers are those of RabbitMQ's adapter.
+//! Reference: <https://stomp.github.io/stomp-specification-1.2.html>; destinations and headers follow RabbitMQ's STOMP plugin.
 
 mod admin;
 pub mod config;

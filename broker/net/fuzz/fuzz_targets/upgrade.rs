@@ -1,4 +1,4 @@
-//! Any bytes where an upgrade request should be: no panic, and an answer to every refusal but one.
+//! Fuzzes the WebSocket upgrade parser: it never panics, and every refusal except `EarlyData` has an HTTP response.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,10 +1,11 @@
-//! Any bytes from a client: no panic, bounded steps, and the same outcome however they are cut.
+//! Fuzzes the WebSocket decoder: it never panics, its output per call is bounded, and the result is the same however the input
+//! is split.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use mainstem_net::ws::{Progress, WebSocket, WsError, WsOptions};
 
-/// A call ends at most 528 KiB behind the pause at 64 KiB.
+/// The decoder pauses after 64 KiB of output, and may overshoot that by up to 528 KiB.
 const MAX_STEP_BYTES: usize = 640 * 1024;
 const MAX_INFLATED_BYTES: usize = 1024 * 1024;
 

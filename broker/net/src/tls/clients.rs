@@ -1,4 +1,4 @@
-//! Checks the certificates that clients show.
+//! Verification of client certificates.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use rustls::{
 use super::TlsError;
 use super::flaw::Flaw;
 
-/// rustls' own, with refusals that say what helps.
+/// Wraps the rustls verifier and adds remedies to its errors.
 #[derive(Debug)]
 struct Explaining(Arc<dyn ClientCertVerifier>);
 
-/// Takes certificates that one of `roots` vouches for.
+/// Returns a verifier that accepts certificates chaining to one of `roots`.
 pub(super) fn verifier(
     provider: &Arc<CryptoProvider>,
     roots: RootCertStore,
@@ -29,7 +29,7 @@ pub(super) fn verifier(
     Ok(Arc::new(Explaining(verifier)))
 }
 
-/// The refusal, with the certificate's flaw in the place of an error that does not name its cause.
+/// Replaces a generic verification error with the certificate's specific defect, if one is found.
 fn explained(certificate: &CertificateDer<'_>, error: Error) -> Error {
     let flaw = match &error {
         Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::BadSignature) => {
@@ -45,7 +45,7 @@ fn explained(certificate: &CertificateDer<'_>, error: Error) -> Error {
     })
 }
 
-/// What went wrong in a handshake, in one line.
+/// Describes a handshake error in one line.
 pub(crate) fn reason(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) => {
@@ -119,7 +119,7 @@ mod tests {
     const RSA_1024: &str = include_str!("samples/rsa-1024.pem");
     // Made by `openssl req -x509 -sha1`.
     const SHA_1: &str = include_str!("samples/sha-1.pem");
-    /// A time within the life of all of them.
+    /// A time at which all sample certificates are valid.
     const VALID_AT: Duration = Duration::from_secs(2_000_000_000);
 
     fn der(pem: &str) -> CertificateDer<'static> {
@@ -155,7 +155,7 @@ mod tests {
         let sha_1 = refusal(der(SHA_1), &der(SHA_1));
         assert!(sha_1.contains("SHA-1") && sha_1.contains("-sha256"), "{sha_1}");
 
-        // Its chain is good: only what it signs in a handshake is not.
+        // Its chain is valid; only its handshake signature is rejected.
         let small = explained(&der(RSA_1024), CertificateError::BadSignature.into());
         assert!(reason(&small).contains("this one has 1024"), "{small}");
     }

@@ -1,4 +1,4 @@
-//! Certificates, keys and authorities as they stand in files.
+//! Loads certificates, private keys and CA certificates from PEM files.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use super::flaw::Flaw;
 use super::{TlsError, parse};
 
-/// What a file is read for.
+/// The expected contents of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Certificate,
@@ -22,7 +22,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// In words, for messages.
+    /// Name for error messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Certificate => "certificate",
@@ -32,7 +32,7 @@ impl Role {
     }
 }
 
-/// A certificate chain with its key, as a listener shows it.
+/// Loads a certificate chain and its private key.
 pub(super) fn certified_key(
     provider: &CryptoProvider,
     cert: &Path,
@@ -58,7 +58,7 @@ pub(super) fn certified_key(
     }
 }
 
-/// Whether the certificate is about this key. One of X.509 version 1, which rustls would not read, may be as well.
+/// Whether the certificate contains the signer's public key. Also handles X.509 version 1, which rustls cannot parse.
 fn is_of(certificate: &CertificateDer<'_>, signer: &dyn SigningKey) -> bool {
     let Some(public_key) = signer.public_key() else {
         return true;
@@ -70,7 +70,7 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let pem = read(Role::Key, path)?;
     let has = |text: &[u8]| pem.windows(text.len()).any(|part| part == text);
     PrivateKeyDer::from_pem_slice(&pem).map_err(|_| {
-        // Both ways in which openssl writes them.
+        // openssl has two formats for encrypted keys.
         if has(b"BEGIN ENCRYPTED PRIVATE KEY") || has(b"Proc-Type: 4,ENCRYPTED") {
             return TlsError::Encrypted {
                 path: path.to_owned(),

@@ -1,4 +1,4 @@
-//! Certificates that other servers take and rustls does not, with what helps.
+//! Diagnoses certificates that other servers accept but rustls rejects.
 
 use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::X509Version;
@@ -6,10 +6,11 @@ use x509_parser::public_key::PublicKey;
 
 use super::parse;
 
-/// Bits of the smallest RSA key that is taken.
+/// Minimum RSA key size.
 const LEAST_RSA_BITS: usize = 2048;
 
-/// Why a certificate is refused that may be good elsewhere. The texts hold the part of an openssl command that mends it.
+/// A reason why rustls rejects a certificate that other servers may accept. Each message includes the openssl command that fixes
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
     #[error(
@@ -35,7 +36,7 @@ pub enum Flaw {
 }
 
 impl Flaw {
-    /// What is wrong with a certificate that a client shows.
+    /// Finds the defect of a client certificate, if any.
     pub(super) fn of(der: &[u8]) -> Option<Self> {
         let certificate = parse(der)?;
         if certificate.version() != X509Version::V3 {
@@ -47,7 +48,7 @@ impl Flaw {
         Self::of_key(der)
     }
 
-    /// What is wrong with the key that a certificate is about.
+    /// Finds the defect of a certificate's public key, if any.
     pub(super) fn of_key(der: &[u8]) -> Option<Self> {
         let certificate = parse(der)?;
         let PublicKey::RSA(key) = certificate.public_key().parsed().ok()? else {

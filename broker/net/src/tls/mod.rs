@@ -1,4 +1,4 @@
-//! TLS of a listener: certificates and keys from files, client certificates, what a handshake told about the peer.
+//! Server-side TLS: loads certificates and keys, verifies client certificates and describes the peer.
 
 mod clients;
 mod files;
@@ -27,12 +27,12 @@ pub use files::Role;
 pub use outbound::client_config;
 pub use peer::{PeerCertificate, TlsInfo, peer_names};
 
-/// How long a handshake may take when the settings say 0, as in nats-server.
+/// Handshake timeout used when the setting is 0, as in nats-server.
 pub const DEFAULT_TIMEOUT_MS: u64 = 2_000;
 
 static TLS13_ONLY: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
-/// Why TLS settings cannot be used. Every variant names the file or the setting at fault.
+/// Invalid TLS settings. Every variant names the file or the setting at fault.
 #[derive(Debug, Error)]
 pub enum TlsError {
     #[error("cannot read {role} '{}': {source}", path.display(), role = role.name())]
@@ -73,7 +73,7 @@ pub enum TlsError {
 }
 
 impl TlsError {
-    /// The setting at fault, by the name that it has in all configurations.
+    /// The name of the setting at fault, which is the same in all configuration formats.
     pub fn setting(&self) -> &'static str {
         match self {
             Self::Read { role, .. } | Self::Missing { role, .. } | Self::Unusable { role, .. } => {
@@ -96,7 +96,7 @@ fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
     Some(x509_parser::parse_x509_certificate(der).ok()?.1)
 }
 
-/// The TLS of one listener, loaded and checked: what a handshake needs.
+/// A listener's loaded and validated TLS configuration.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     pub config: Arc<ServerConfig>,
@@ -115,7 +115,6 @@ impl ServerTls {
         })
     }
 
-    /// How long the handshake may take.
     pub fn timeout(&self) -> Duration {
         match self.settings.timeout_ms {
             0 => Duration::from_millis(DEFAULT_TIMEOUT_MS),
@@ -131,13 +130,13 @@ impl ServerTls {
     }
 }
 
-/// Builds rustls' configuration from files.
+/// Builds the rustls configuration from files.
 ///
-/// Without `verify` no client certificate is asked for, also if there is a `ca_file`, as in nats-server. With `verify`
-/// but without `ca_file` the system's authorities vouch for clients.
+/// Without `verify`, no client certificate is requested even if `ca_file` is set, as in nats-server. With `verify` but no
+/// `ca_file`, clients are verified against the system's CA certificates.
 ///
 /// # Errors
-/// A file that cannot be read or used, a key that is not the certificate's, an unknown version, a malformed pin.
+/// An unreadable or unusable file, a key that does not match the certificate, an unknown version, or a malformed pin.
 pub fn server_config(settings: &TlsConfig) -> Result<Arc<ServerConfig>, TlsError> {
     check_pins(&settings.pinned_certs)?;
     let versions = protocol_versions(settings.min_version.as_deref())?;
@@ -152,7 +151,7 @@ pub fn server_config(settings: &TlsConfig) -> Result<Arc<ServerConfig>, TlsError
     };
     let mut config = builder.with_cert_resolver(Arc::new(OneCertificate(certified)));
     if asks {
-        // Who resumes a session shows no certificate: that the one of before has expired since would go unnoticed.
+        // Disable resumption: a resumed session presents no certificate, so its expiry would go unnoticed.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }

@@ -1,9 +1,9 @@
-//! Distinguished names: from a certificate, from the text an operator writes (RFC 4514), and as Go prints them.
+//! Distinguished names: read from certificates, parsed from RFC 4514 text, and formatted as Go prints them.
 
 use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::prelude::X509Name;
 
-/// Attribute types with a short name, as nats-server knows them.
+/// The attribute types for which nats-server has a short name.
 const SHORT_NAMES: [(&str, &str); 10] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.5", "SERIALNUMBER"),
@@ -18,7 +18,7 @@ const SHORT_NAMES: [(&str, &str); 10] = [
 ];
 const DOMAIN_COMPONENT: &str = "0.9.2342.19200300.100.1.25";
 
-/// The order in which Go's `pkix.Name` lists the attributes it knows, whatever the certificate's order was.
+/// The order in which Go's `pkix.Name` lists known attributes, regardless of their order in the certificate.
 const GO_ORDER: [&str; 9] = [
     "C",
     "O",
@@ -47,8 +47,8 @@ impl Subject {
         names.collect::<Option<_>>().map(Self)
     }
 
-    /// As Go's `Subject.ToRDNSequence().String()`: known attributes only, in Go's own fixed order, joined values of a
-    /// type with `+`.
+    /// Formats like Go's `Subject.ToRDNSequence().String()`: known attributes only, in Go's fixed order, with multiple values of
+    /// a type joined by `+`.
     pub fn to_go_string(&self) -> String {
         let mut parts = Vec::new();
         for short in GO_ORDER.iter().rev() {
@@ -80,7 +80,7 @@ impl Subject {
             .join(",")
     }
 
-    /// For comparison; `None` when an attribute has no short name.
+    /// Converts to a comparable name. Returns `None` if an attribute has no short name.
     pub fn distinguished_name(&self) -> Option<DistinguishedName> {
         let mut names = Vec::with_capacity(self.0.len());
         for relative in self.0.iter().rev().filter(|relative| !relative.is_empty()) {
@@ -105,7 +105,7 @@ impl Subject {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DistinguishedName(Vec<RelativeName>);
 
-/// One part: (type, value) pairs; neither their order nor the case of a type matters.
+/// A relative distinguished name: (type, value) pairs. Equality ignores their order and the case of types.
 #[derive(Clone, Debug)]
 struct RelativeName(Vec<(String, String)>);
 
@@ -126,7 +126,7 @@ impl PartialEq for RelativeName {
 impl Eq for RelativeName {}
 
 impl DistinguishedName {
-    /// Reads RFC 4514 text, for example `CN=bob,OU=dev,O=acme`. `None` if it is not one (also: `#` BER values).
+    /// Parses RFC 4514 text, for example `CN=bob,OU=dev,O=acme`. Returns `None` for invalid text and for `#` BER values.
     pub fn parse(text: &str) -> Option<Self> {
         let mut names = Vec::new();
         let mut relative = Vec::new();
@@ -151,7 +151,7 @@ impl DistinguishedName {
         self.0.is_empty()
     }
 
-    /// Whether both have the same parts, in whatever order.
+    /// Whether both have the same relative names, in any order.
     pub fn has_same_parts(&self, other: &Self) -> bool {
         let mut left: Vec<_> = other.0.iter().collect();
         self.0.len() == other.0.len()
@@ -186,7 +186,7 @@ impl std::fmt::Display for DistinguishedName {
     }
 }
 
-/// One value up to an unescaped `,` or `+`: the value, the separator, and what follows it.
+/// Parses one value up to an unescaped `,` or `+`. Returns the value, the separator and the remaining text.
 fn parse_value(text: &str) -> Option<(String, Option<char>, &str)> {
     let bytes = text.as_bytes();
     let mut value = Vec::new();
@@ -219,7 +219,7 @@ fn parse_value(text: &str) -> Option<(String, Option<char>, &str)> {
     Some((String::from_utf8(value).ok()?, separator, text.get(at..)?))
 }
 
-/// What stands after a backslash: a special character, or two hex digits.
+/// Decodes the special character or two hex digits after a backslash. Returns the byte and the input length consumed.
 fn unescape(after: &[u8]) -> Option<(u8, usize)> {
     let &first = after.first()?;
     if b" \"#+,;<=>\\".contains(&first) {

@@ -195,7 +195,7 @@ fn check_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<()
     }
 }
 
-/// Whether an authority with `depth` intermediates below it may vouch for a server by its common name.
+/// Whether a CA with `depth` intermediates below it may issue a certificate that identifies a server by its common name.
 fn may_issue(authority: &X509Certificate<'_>, depth: usize) -> bool {
     authority
         .extensions()

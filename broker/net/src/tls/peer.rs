@@ -1,4 +1,4 @@
-//! What a finished handshake says about the peer.
+//! Information about the peer from a completed TLS handshake.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::ServerConnection;
@@ -14,7 +14,7 @@ pub struct TlsInfo {
     pub version: &'static str,
     /// IANA name, for example `TLS_AES_128_GCM_SHA256`.
     pub cipher: String,
-    /// The certificate the client showed, already verified.
+    /// The client's verified certificate.
     pub peer: Option<PeerCertificate>,
 }
 
@@ -46,7 +46,7 @@ pub struct PeerCertificate {
 }
 
 impl PeerCertificate {
-    /// The first certificate that the peer showed; `None` if it showed none.
+    /// Parses the peer's leaf certificate, if it presented one.
     pub fn of(connection: &ServerConnection) -> Option<Self> {
         Self::parse(connection.peer_certificates()?.first()?)
     }
@@ -70,7 +70,7 @@ impl PeerCertificate {
         })
     }
 
-    /// All names that may stand for a user, in nats-server's order of preference.
+    /// All candidate user names, in nats-server's order of preference.
     pub fn names(&self) -> Vec<String> {
         let mut names = self.alternative_names.clone();
         names.extend(self.distinguished_name.iter().map(ToString::to_string));
@@ -79,9 +79,9 @@ impl PeerCertificate {
         names
     }
 
-    /// Which user the certificate stands for: an alternative name, the distinguished name (in any spelling, then with its
-    /// parts in any order), or the subject as Go prints it. `find` looks a name up; `distinguished` are all that may be a
-    /// distinguished name.
+    /// Maps the certificate to a user. Tries the alternative names, then the distinguished name (in any spelling, then with its
+    /// parts in any order), then the subject as Go prints it. `find` looks up a user by name; `distinguished` lists the user
+    /// names that may be distinguished names.
     pub fn user<'u>(
         &self,
         find: impl Fn(&str) -> Option<&'u str>,
@@ -107,8 +107,8 @@ impl PeerCertificate {
     }
 }
 
-/// The names a verified client certificate may stand for, in nats-server's order: e-mail addresses, DNS names, URIs,
-/// the subject in RFC 2253 form, the subject as Go prints it. Empty without a certificate.
+/// The candidate user names of a verified client certificate, in nats-server's order: e-mail addresses, DNS names, URIs, the
+/// subject in RFC 2253 form, the subject as Go prints it. Empty without a certificate.
 pub fn peer_names(connection: &ServerConnection) -> Vec<String> {
     PeerCertificate::of(connection)
         .map(|peer| peer.names())

@@ -1,4 +1,4 @@
-//! The HTTP/1.1 request that opens a WebSocket (RFC 6455 section 4.2), without IO. Answers as nats-server does.
+//! Sans-I/O handling of the HTTP/1.1 WebSocket upgrade (RFC 6455 section 4.2). Responses match nats-server's.
 
 mod origin;
 
@@ -15,12 +15,11 @@ use crate::config::WebsocketConfig;
 use crate::ws::WsOptions;
 pub use origin::{InvalidOrigin, Origin};
 
-/// Longest request, in bytes. Cookies may carry tokens.
+/// Maximum request size. It is generous because cookies may carry tokens.
 pub const MAX_REQUEST_BYTES: usize = 32 * 1024;
-/// Most header lines of a request.
 pub const MAX_HEADERS: usize = 64;
 
-/// As lenient with unused bits as Go's decoder.
+/// Tolerates nonzero trailing bits, like Go's decoder.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
@@ -29,20 +28,21 @@ const ACCEPT_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const DEFLATE_EXTENSION: &str = "permessage-deflate";
 const DEFLATE_ANSWER: &str = "Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; client_no_context_takeover\r\n";
 
-/// What a listener asks of an upgrade request.
+/// A listener's rules for upgrade requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpgradeRules {
-    /// Agree to permessage-deflate.
+    /// Accept permessage-deflate.
     pub compression: bool,
-    /// The Origin must be the host that the request names.
+    /// The Origin header must match the Host header.
     pub same_origin: bool,
     /// Origins that are accepted; empty: all.
     pub allowed_origins: Vec<Origin>,
-    /// Ends of paths that are answered with 404.
+    /// Path suffixes that get a 404 response.
     pub unknown_path_suffixes: Vec<String>,
-    /// Longest inflated message, in bytes; 0: no bound.
+    /// Maximum size of an inflated message; 0 means unlimited.
     pub max_inflated_bytes: usize,
-    /// The protocols that are spoken here, the best first: clients that name one are told so, without which browsers close.
+    /// Supported subprotocols, in order of preference. The response names the first one that the client offers; browsers
+    /// disconnect if it names none.
     pub subprotocols: &'static [&'static str],
 }
 
@@ -63,7 +63,7 @@ impl UpgradeRules {
     }
 }
 
-/// What the request told about the client.
+/// Client information from the upgrade request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WsInfo {
     /// Request target, for example `/`.
@@ -72,11 +72,11 @@ pub struct WsInfo {
     pub cookies: Vec<(String, String)>,
     /// `X-Forwarded-For`, if it is exactly one address.
     pub forwarded_for: Option<IpAddr>,
-    /// Whether permessage-deflate was agreed on.
+    /// Whether permessage-deflate was negotiated.
     pub compressed: bool,
 }
 
-/// A request that is accepted: what to answer, and how to go on.
+/// An accepted upgrade: the response to send and the negotiated options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
     pub response: Vec<u8>,
@@ -84,16 +84,16 @@ pub struct Upgrade {
     pub info: WsInfo,
 }
 
-/// Why there is no WebSocket. The connection is closed after [`Refusal::response`].
+/// Reason for refusing an upgrade. The connection is closed after [`Refusal::response`] is sent.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Refusal {
-    /// Not a readable HTTP request.
+    /// Malformed HTTP.
     #[error("{status} {}: {reason}", status_text(*status))]
     Http { status: u16, reason: &'static str },
-    /// HTTP, but not a WebSocket that is welcome here.
+    /// Valid HTTP, but an invalid or forbidden WebSocket handshake.
     #[error("websocket handshake error: {reason}")]
     Handshake { status: u16, reason: Cow<'static, str> },
-    /// Closed without an answer.
+    /// The client sent data before the response. The connection is closed without one.
     #[error("websocket handshake error: client sent data before handshake is complete")]
     EarlyData,
 }
@@ -142,10 +142,10 @@ fn status_text(status: u16) -> &'static str {
     }
 }
 
-/// Judges what was read so far; `None`: more is needed.
+/// Parses and validates the bytes read so far. Returns `None` if the request is incomplete.
 ///
 /// # Errors
-/// Anything that is not an acceptable request, also one longer than [`MAX_REQUEST_BYTES`].
+/// The request is unacceptable, or longer than [`MAX_REQUEST_BYTES`].
 pub fn parse(read: &[u8], over_tls: bool, rules: &UpgradeRules) -> Result<Option<Upgrade>, Refusal> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
@@ -251,7 +251,7 @@ fn accept(request: &Request<'_>, rules: &UpgradeRules) -> Result<Upgrade, Refusa
         deflate,
         allow_unmasked,
         browser,
-        // Chrome also calls itself Safari; only Safari says Version.
+        // Chrome's user agent also contains "Safari/", but only Safari's contains "Version/".
         whole_deflated: browser && agent.contains("Version/") && agent.contains("Safari/"),
         max_inflated_bytes: rules.max_inflated_bytes,
     };
@@ -266,7 +266,7 @@ fn accept(request: &Request<'_>, rules: &UpgradeRules) -> Result<Upgrade, Refusa
     })
 }
 
-/// Rules of HTTP itself about the Host header.
+/// Checks HTTP's own rules for the Host header.
 fn check_host(request: &Request<'_>) -> Result<(), Refusal> {
     match (request.values("Host").count(), request.parsed.version) {
         (0, Some(1)) => Err(Refusal::Http {
@@ -281,7 +281,7 @@ fn check_host(request: &Request<'_>) -> Result<(), Refusal> {
     }
 }
 
-/// RFC 6455 section 4.2.1, in the order in which nats-server checks; returns the key.
+/// Checks RFC 6455 section 4.2.1 in the same order as nats-server, and returns the key.
 fn check_handshake<'a>(request: &Request<'a>) -> Result<&'a str, Refusal> {
     if request.parsed.method != Some("GET") {
         return Err(Refusal::Handshake {
@@ -311,7 +311,7 @@ fn check_handshake<'a>(request: &Request<'a>) -> Result<&'a str, Refusal> {
     Ok(key)
 }
 
-/// A request without an Origin does not come from a web page and is welcome.
+/// Accepts a request without an Origin header, because it does not come from a web page.
 fn check_origin(request: &Request<'_>, rules: &UpgradeRules) -> Result<(), Cow<'static, str>> {
     if !rules.same_origin && rules.allowed_origins.is_empty() {
         return Ok(());
@@ -334,7 +334,7 @@ fn check_origin(request: &Request<'_>, rules: &UpgradeRules) -> Result<(), Cow<'
     Ok(())
 }
 
-/// The pairs of one Cookie header (RFC 6265 section 4.2.1); what is not a pair is skipped.
+/// Parses one Cookie header (RFC 6265 section 4.2.1), skipping malformed pairs.
 fn cookies(header: &str) -> impl Iterator<Item = (String, String)> {
     header.split(';').filter_map(|pair| {
         let (name, value) = pair.trim().split_once('=')?;

@@ -1,8 +1,8 @@
-//! Where a web page came from (RFC 6454): scheme, host and port.
+//! Web origins (RFC 6454): scheme, host and port.
 
 use thiserror::Error;
 
-/// A scheme, host and port that can be compared. Host and scheme are in lower case; the port is never left out.
+/// A normalized origin: scheme and host are in lower case, and the port is explicit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     scheme: String,
@@ -10,7 +10,7 @@ pub struct Origin {
     port: String,
 }
 
-/// Not the URL of an origin.
+/// A URL that is not a valid origin.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("parse \"{url}\": {reason}")]
 pub struct InvalidOrigin {
@@ -19,7 +19,7 @@ pub struct InvalidOrigin {
 }
 
 impl Origin {
-    /// From a URL; path and user information do not matter.
+    /// Parses a URL, ignoring its path and user information.
     ///
     /// # Errors
     /// `url` is not absolute, or its host and port are malformed.
@@ -40,7 +40,7 @@ impl Origin {
         Self::new(scheme, host_port)
     }
 
-    /// As [`Origin::parse`], for the list in a configuration: http or https, with a host.
+    /// Like [`Origin::parse`], for a configured origin, which must be http or https and have a host.
     ///
     /// # Errors
     /// `url` could never match.
@@ -61,10 +61,10 @@ impl Origin {
         Ok(origin)
     }
 
-    /// From a scheme and `host[:port]`; without a port, the scheme's own.
+    /// Builds an origin from a scheme and `host[:port]`. The port defaults to the scheme's.
     ///
     /// # Errors
-    /// More colons than a host and a port have.
+    /// `host_port` is malformed.
     pub fn new(scheme: &str, host_port: &str) -> Result<Self, InvalidOrigin> {
         let invalid = |reason| {
             Err(InvalidOrigin {

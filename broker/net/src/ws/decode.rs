@@ -1,4 +1,4 @@
-//! Frames from the client to payload bytes.
+//! Decodes client frames into payload bytes.
 
 use std::borrow::Cow;
 
@@ -6,20 +6,21 @@ use super::deflate::Inflater;
 use super::frame::{self, FIN, MASKED, MAX_CONTROL_BYTES, MAX_HEADER_BYTES, RSV1, RSV2, RSV3, opcode};
 use super::{Progress, WsError, WsOptions, status};
 
-/// A decode call pauses once it has appended so much, so that a small input cannot inflate to an unbounded output.
+/// A decode call pauses after appending this many bytes, so that a small input cannot inflate without bound.
 pub const PAUSE_BYTES: usize = 64 * 1024;
-/// How much is inflated at once: deflate grows at most by 1,032, so a call ends at most 528 KiB behind the pause.
+/// Input inflated per step. Deflate expands by a factor of at most 1,032, so a call overshoots its output limit by at most 528
+/// KiB.
 const INFLATE_STEP_BYTES: usize = 512;
 
-/// What the peer wants to be answered.
+/// A control frame that needs a response.
 #[derive(Debug)]
 pub enum Control<'a> {
     Ping(&'a [u8]),
-    /// Answer with this close frame, or with an empty one.
+    /// Status and reason of the close frame to send back; `None` for an empty one.
     Close(Option<(u16, Cow<'a, str>)>),
 }
 
-/// The state between two reads.
+/// Incremental frame decoder.
 #[derive(Debug)]
 pub struct Decoder {
     options: WsOptions,
@@ -30,7 +31,7 @@ pub struct Decoder {
     message: Message,
 }
 
-/// The payload that is being read.
+/// The frame whose payload is being read.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     first: u8,
@@ -38,7 +39,7 @@ struct Frame {
     mask: [u8; 4],
 }
 
-/// The message that frames are being read of.
+/// The kind of message in progress.
 #[derive(Debug)]
 enum Message {
     None,
@@ -58,7 +59,7 @@ impl Decoder {
         }
     }
 
-    /// Takes what was read; `answer` is called for each control frame that wants an answer.
+    /// Decodes `raw`, and calls `respond` for each control frame that needs a response.
     pub fn decode(
         &mut self,
         raw: &[u8],
@@ -95,7 +96,7 @@ impl Decoder {
         }
     }
 
-    /// Collects a header; true once it is whole.
+    /// Buffers a frame header. Returns true once it is complete.
     fn read_header(&mut self, rest: &mut &[u8]) -> Result<bool, WsError> {
         while let Some((&byte, after)) = rest.split_first() {
             self.header[self.header_len] = byte;
@@ -111,7 +112,7 @@ impl Decoder {
         Ok(false)
     }
 
-    /// The rules that the first two bytes of a frame must keep.
+    /// Validates the first two bytes of a frame.
     fn check(&self, first: u8, second: u8) -> Result<(), WsError> {
         let deflated = first & RSV1 != 0;
         if first & (RSV2 | RSV3) != 0 {
@@ -161,7 +162,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Collects a control frame's payload; true once it is whole.
+    /// Buffers a control frame's payload. Returns true once it is complete.
     fn read_control(&mut self, mut frame: Frame, rest: &mut &[u8]) -> bool {
         let part = take(rest, frame.remaining, MAX_CONTROL_BYTES);
         let start = self.control.len();
@@ -173,7 +174,7 @@ impl Decoder {
         whole
     }
 
-    /// Has a control frame answered; true when it was the peer's good-bye.
+    /// Responds to a complete control frame. Returns true if it was a close frame.
     fn finish_control(&mut self, first: u8, answer: &mut dyn FnMut(Control<'_>)) -> Result<bool, WsError> {
         let payload = std::mem::take(&mut self.control);
         match first & 0x0f {
@@ -187,7 +188,7 @@ impl Decoder {
         Ok(false)
     }
 
-    /// Takes what is there of a data frame, or a step of it when it is deflated.
+    /// Consumes the available payload of a data frame, or at most one inflate step if it is deflated.
     fn read_payload(
         &mut self,
         mut frame: Frame,
@@ -244,7 +245,7 @@ fn check_control(first: u8, second: u8) -> Result<(), WsError> {
     }
 }
 
-/// Splits off at most `limit` bytes of what is left of a payload.
+/// Splits off at most `limit` bytes of the remaining payload.
 fn take<'a>(rest: &mut &'a [u8], remaining: u64, limit: usize) -> &'a [u8] {
     let len = usize::try_from(remaining)
         .unwrap_or(usize::MAX)
@@ -255,7 +256,7 @@ fn take<'a>(rest: &mut &'a [u8], remaining: u64, limit: usize) -> &'a [u8] {
     part
 }
 
-/// The answer to a close frame: its own status and reason again.
+/// Builds the response to a close frame, echoing its status and reason.
 fn close_answer(payload: &[u8]) -> Result<Option<(u16, Cow<'_, str>)>, WsError> {
     let (code, reason) = match payload {
         [] => return Ok(None),

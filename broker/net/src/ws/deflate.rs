@@ -6,21 +6,21 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 
 use super::{WsError, status};
 
-/// What a sync flush ends with; senders leave it out.
+/// The bytes that end a sync flush. Senders omit them.
 const SYNC_TAIL: [u8; 4] = [0x00, 0x00, 0xff, 0xff];
-/// Put in its place: an empty block that ends the stream, so that a cut-off message is noticed.
+/// Appended to each received message: the omitted sync tail, then an empty final block, so that truncation is detected.
 const FINAL_TAIL: [u8; 9] = [0x00, 0x00, 0xff, 0xff, 0x01, 0x00, 0x00, 0xff, 0xff];
-/// Least room to inflate into, in bytes.
+/// Minimum spare output capacity for each inflate or deflate call.
 const MIN_ROOM_BYTES: usize = 4 * 1024;
 
 thread_local! {
-    // Deflating state is large (about 300 KiB, inflating 40 KiB) and empty between messages: one a thread serves all
-    // its connections.
+    // The state is large (about 300 KiB to deflate, 40 KiB to inflate) and is reset between messages, so all connections of a
+    // thread share one.
     static SPARE_DEFLATER: RefCell<Option<Compress>> = const { RefCell::new(None) };
     static SPARE_INFLATER: RefCell<Option<Decompress>> = const { RefCell::new(None) };
 }
 
-/// Appends one deflated message. `None` if the compressor fails: send it as it is.
+/// Appends one deflated message. Returns `None` if compression fails; the caller then sends it uncompressed.
 pub fn deflate(plain: &[u8], deflated: &mut Vec<u8>) -> Option<()> {
     let spare = SPARE_DEFLATER.take();
     let mut state = spare.unwrap_or_else(|| Compress::new(Compression::fast(), false));
@@ -49,7 +49,7 @@ pub fn deflate(plain: &[u8], deflated: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Inflates one message, piece by piece.
+/// Inflates one message incrementally.
 #[derive(Debug)]
 pub struct Inflater {
     state: Decompress,
@@ -59,7 +59,7 @@ pub struct Inflater {
 }
 
 impl Inflater {
-    /// `max_bytes`: longest inflated message; 0: no bound.
+    /// `max_bytes` limits the inflated size; 0 means unlimited.
     pub fn new(max_bytes: usize) -> Self {
         let spare = SPARE_INFLATER.take();
         let state = spare.unwrap_or_else(|| Decompress::new(false));
@@ -71,7 +71,7 @@ impl Inflater {
         }
     }
 
-    /// Inflates all of `part`. What follows the stream's final block is ignored.
+    /// Inflates all of `part`. Bytes after the stream's final block are ignored.
     pub fn inflate(&mut self, part: &[u8], plain: &mut Vec<u8>) -> Result<(), WsError> {
         let corrupt = |_| WsError {
             code: status::INVALID_PAYLOAD,

@@ -1,4 +1,4 @@
-//! Payload bytes to frames for the client.
+//! Encodes payload bytes as frames for the client.
 
 use super::WsOptions;
 use super::deflate::deflate;
@@ -6,7 +6,7 @@ use super::frame::{FIN, MAX_CONTROL_BYTES, MAX_HEADER_BYTES, RSV1, opcode, write
 
 /// Payloads up to this many bytes are not worth deflating (nats-server's threshold).
 pub const MIN_DEFLATED_BYTES: usize = 64;
-/// Longest frame payload for a browser (nats-server's value, found by experiment).
+/// Maximum frame payload for a browser (nats-server's value, found by experiment).
 pub const MAX_BROWSER_FRAME_BYTES: usize = 4096;
 
 /// Writes frames until it has written a close frame.
@@ -45,7 +45,7 @@ impl Encoder {
         }
     }
 
-    /// One message, in fragments for a browser that can read them.
+    /// Writes one deflated message, fragmented for browsers that support it.
     fn write_deflated(&self, deflated: &[u8], wire: &mut Vec<u8>) {
         let in_fragments = self.options.browser && !self.options.whole_deflated;
         let limit = if in_fragments {
@@ -66,14 +66,14 @@ impl Encoder {
         }
     }
 
-    /// `payload` is one that a control frame brought, so it fits into one.
+    /// `payload` comes from a ping, so it fits in a control frame.
     pub fn pong(&mut self, payload: &[u8], wire: &mut Vec<u8>) {
         if !self.closed {
             write_frame(FIN | opcode::PONG, payload, wire);
         }
     }
 
-    /// A reason that does not fit is cut and ends with "...".
+    /// Truncates an overlong reason and appends "...".
     pub fn close(&mut self, code: u16, reason: &str, wire: &mut Vec<u8>) {
         const MAX_REASON_BYTES: usize = MAX_CONTROL_BYTES - 2;
         let (reason, dots) = match reason.len() > MAX_REASON_BYTES {

@@ -1,8 +1,8 @@
 //! Frame headers and masking (RFC 6455 section 5.2 and 5.3).
 
-/// Longest payload of a ping, pong or close frame.
+/// Maximum payload of a ping, pong or close frame.
 pub const MAX_CONTROL_BYTES: usize = 125;
-/// Longest header of a masked frame.
+/// Maximum header size of a masked frame.
 pub const MAX_HEADER_BYTES: usize = 14;
 
 pub const FIN: u8 = 0x80;
@@ -20,14 +20,14 @@ pub mod opcode {
     pub const PONG: u8 = 10;
 }
 
-/// The variable part of a header, behind its first two bytes.
+/// Payload length and masking key from a frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
     pub payload_bytes: u64,
     pub mask: Option<[u8; 4]>,
 }
 
-/// How many bytes a header has, told by its second byte.
+/// Returns a header's length, given its second byte.
 pub fn header_bytes(second: u8) -> usize {
     let extended = match second & 0x7f {
         126 => 2,

@@ -1,8 +1,8 @@
-//! WebSocket, the server's side (RFC 6455, RFC 7692), without IO. Behaves as nats-server's does.
+//! Sans-I/O server side of WebSocket (RFC 6455, RFC 7692), compatible with nats-server.
 //!
-//! Payloads are handed on as they arrive: text and binary frames alike, fragments at once, deflated ones inflated as
-//! they come. So a connection holds at most a frame header, a control frame and, inside a deflated message, one
-//! inflater.
+//! Payloads are streamed: text and binary frames are treated alike, fragments are not reassembled, and deflated messages are
+//! inflated incrementally. A connection therefore holds at most a frame header, a control frame and, during a deflated message,
+//! one inflater.
 
 mod decode;
 mod deflate;
@@ -28,7 +28,7 @@ pub mod status {
     pub const INTERNAL_ERROR: u16 = 1011;
 }
 
-/// Why the connection cannot go on. The close frame that says so to the peer has been written already.
+/// A fatal WebSocket error. The close frame that reports it to the peer has already been written.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{reason}")]
 pub struct WsError {
@@ -46,7 +46,7 @@ impl WsError {
     }
 }
 
-/// What both sides agreed on in the upgrade.
+/// Options negotiated in the upgrade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WsOptions {
     /// permessage-deflate, without context takeover on either side.
@@ -57,22 +57,22 @@ pub struct WsOptions {
     pub browser: bool,
     /// The peer cannot read deflated messages in several frames (Safari).
     pub whole_deflated: bool,
-    /// Longest message once inflated, in bytes; 0: no bound.
+    /// Maximum size of an inflated message; 0 means unlimited.
     pub max_inflated_bytes: usize,
 }
 
-/// How far a decode got.
+/// Outcome of a decode call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// All input is used up.
+    /// All input was consumed.
     Done,
-    /// Enough output for now: this much of the input was used, call again with the rest.
+    /// The output limit was reached after `used` input bytes. Call again with the rest.
     Paused { used: usize },
-    /// The peer said good-bye; what it sent after that is ignored.
+    /// The peer sent a close frame. Later input is ignored.
     Closed,
 }
 
-/// Both directions of one connection.
+/// Decoder and encoder of one connection.
 #[derive(Debug)]
 pub struct WebSocket {
     decoder: Decoder,
@@ -87,10 +87,10 @@ impl WebSocket {
         }
     }
 
-    /// Unwraps frames: payloads to `plain`, answers to pings and close frames to `wire`.
+    /// Decodes frames. Appends payloads to `plain`, and responses to ping and close frames to `wire`.
     ///
     /// # Errors
-    /// What RFC 6455 or the upgrade forbids; the close frame is in `wire`.
+    /// The input violates RFC 6455 or the negotiated options. The close frame is in `wire`.
     pub fn decode(
         &mut self,
         raw: &[u8],
@@ -106,7 +106,7 @@ impl WebSocket {
         result.inspect_err(|error| encoder.close(error.code, &error.reason, wire))
     }
 
-    /// Wraps `plain` into one binary message (several small ones for a browser). Nothing after a close frame.
+    /// Encodes `plain` as one binary message (several small ones for a browser). Does nothing after a close frame.
     pub fn encode(&mut self, plain: &[u8], wire: &mut Vec<u8>) {
         self.encoder.encode(plain, wire);
     }

@@ -1,4 +1,4 @@
-//! A listener that echoes, certificates made on the spot, and TLS clients.
+//! Test helpers: an echo listener, generated certificates and TLS clients.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
 use std::net::SocketAddr;
@@ -40,7 +40,7 @@ impl Greeter for Greets {
     }
 
     fn failed(&self, failure: &HandshakeFailure) {
-        // The error itself cannot be cloned; its words and kind are enough.
+        // `HandshakeError` is not `Clone`; its variant and message are enough.
         let copy = match &failure.error {
             HandshakeError::Timeout { stage } => HandshakeError::Timeout { stage },
             HandshakeError::Gone { stage } => HandshakeError::Gone { stage },
@@ -98,13 +98,13 @@ impl Server {
         TcpStream::connect(self.addr).await.unwrap()
     }
 
-    /// The next connection that is handed over.
+    /// Returns the next connection that completed its handshake.
     pub async fn next(&mut self) -> Accepted<&'static str> {
         self.accepted.recv().await.unwrap()
     }
 }
 
-/// Echoes protocol bytes until the peer says good-bye; returns how that happened.
+/// Echoes protocol bytes until the peer disconnects. Returns `Closed` if it closed the TLS or WebSocket layer first.
 pub async fn echo(accepted: Accepted<&'static str>) -> Decoded {
     let mut stream = TcpStream::from_std(accepted.stream).unwrap();
     let mut layers = accepted.layers.unwrap_or_default();
@@ -128,7 +128,7 @@ pub async fn echo(accepted: Accepted<&'static str>) -> Decoded {
     }
 }
 
-/// Decodes until nothing is left over.
+/// Decodes until the layers have no backlog.
 pub fn decode_all(layers: &mut Layers, raw: &[u8], wire: &mut Vec<u8>) -> (Decoded, Vec<u8>) {
     let mut plain = Vec::new();
     let mut decoded = layers.decode(raw, &mut plain, wire).unwrap();
@@ -138,7 +138,7 @@ pub fn decode_all(layers: &mut Layers, raw: &[u8], wire: &mut Vec<u8>) -> (Decod
     (decoded, plain)
 }
 
-/// A certificate authority with a folder for the files it makes.
+/// A test CA with a temporary directory for its files.
 pub struct Authority {
     pub dir: TempDir,
     pub ca_file: PathBuf,
@@ -146,7 +146,7 @@ pub struct Authority {
     der: CertificateDer<'static>,
 }
 
-/// Names of a certificate.
+/// The names to put in a certificate.
 pub struct Names<'a> {
     pub common: &'a str,
     pub dns: &'a [&'a str],
@@ -190,7 +190,7 @@ impl Authority {
         (certificate.der().clone(), certificate.pem(), key)
     }
 
-    /// Files of a certificate for a server on localhost.
+    /// Writes a server certificate and key for localhost, and returns their configuration.
     pub fn server(&self) -> TlsConfig {
         let (_, pem, key) = self.issue(&Names {
             common: "server",
@@ -219,7 +219,7 @@ impl Authority {
         }
     }
 
-    /// A client that trusts this authority and shows `identity`, if any.
+    /// A client that trusts this CA and presents `identity`, if any.
     pub fn client(
         &self,
         versions: &[&'static SupportedProtocolVersion],

@@ -130,7 +130,7 @@ impl Server {
     }
 
     pub(super) async fn restore(&self, args: Restore) -> Result<()> {
-        // On a thread, so that the connection answers pings.
+        // Verify on a separate thread, so that the connection keeps answering pings.
         let ((verified, summary), copy) = (tokio::sync::oneshot::channel(), args.clone());
         std::thread::Builder::new().spawn(move || drop(verified.send(copy.verify())))?;
         let summary = summary.await??;
@@ -176,7 +176,8 @@ impl Server {
         }
     }
 
-    /// A transfer belongs to one connection, and the library reconnects silently.
+    /// Runs `transfer`, and fails if the connection is lost. A transfer is tied to one connection, but the NATS client
+    /// reconnects silently.
     async fn while_connected<T>(&self, transfer: impl Future<Output = Result<T>>) -> Result<T> {
         let connection = || {
             (
@@ -241,7 +242,7 @@ fn report(as_json: bool, verb: &str, mut summary: Value, response: &Value) -> Re
     ])
 }
 
-/// A file that gets the archive's name only when it is complete.
+/// A temporary file that is renamed to the archive's name once complete, and deleted otherwise.
 struct Partial {
     path: PathBuf,
     file: File,
@@ -280,7 +281,7 @@ impl Drop for Partial {
     }
 }
 
-/// One line on a terminal, or a line every few seconds in a log.
+/// Progress display on standard error: one updating line on a terminal, otherwise a new line every few seconds.
 struct Progress {
     activity: &'static str,
     unit: &'static str,

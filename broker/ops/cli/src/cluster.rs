@@ -12,7 +12,7 @@ use super::args::{Cluster, ClusterVerb};
 use super::status::{Group, NAMES, Node, Replica, Status, add_states, gather, shared_names};
 use super::{Server, print};
 
-/// Nodes that are known to be there have so long to answer after the last that did.
+/// Timeout for each further node's response once the first has arrived.
 const SILENCE: Duration = Duration::from_secs(1);
 
 impl Server {
@@ -40,13 +40,13 @@ impl Server {
                 }
             }
             ClusterVerb::Rebalance => self.rebalance().await,
-            // It needs no server, and is done by now.
+            // Handled earlier, without a server connection.
             ClusterVerb::Recover { .. } => Ok(()),
             ClusterVerb::Status => {
                 let servers = self.ask_all("$SYS.REQ.SERVER.PING").await?;
                 let groups = self.ask_all("$SYS.REQ.SERVER.PING.RAFTZ").await?;
                 let mut status = gather(&servers, &groups);
-                // Without a majority of nodes nobody can say what is to become of them.
+                // Node states come from the metadata group, so this request fails without a quorum.
                 if let Ok(list) = self.ask_nodes("LIST", &json!({})).await {
                     add_states(&mut status, list["nodes"].as_array().map_or(&[], Vec::as_slice));
                     status.replication = list["replication"].clone();
@@ -59,7 +59,7 @@ impl Server {
         }
     }
 
-    /// The answers of all nodes. How many there are they say themselves.
+    /// Collects the responses of all nodes to a request. Stops at the node count that the responses report, or on timeout.
     pub(super) async fn ask_all(&self, subject: &str) -> Result<Vec<Value>> {
         let client = &self.client;
         let inbox = client.new_inbox();
@@ -190,7 +190,7 @@ fn show_replication(out: &mut impl std::io::Write, report: &Value) -> Result<()>
     Ok(())
 }
 
-/// `n1 (0), n2 (12), n3 (OFFLINE)`.
+/// Formats a group's replicas with their lag: `n1 (0), n2 (12), n3 (OFFLINE)`.
 pub(super) fn replicas(group: &Group) -> String {
     let one = |replica: &Replica| {
         let lag = match (replica.online, replica.lag) {

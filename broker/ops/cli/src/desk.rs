@@ -1,4 +1,4 @@
-//! Requests to the fronts of our own broker.
+//! Admin requests to Mainstem's protocol frontends.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use serde_json::Value;
 pub(super) use super::print::json as print_json;
 use super::{Server, tame};
 
-/// Nodes that are known to be there have so long to answer after the last that did.
+/// Timeout for each further node's response once the first has arrived.
 const SILENCE: Duration = Duration::from_secs(1);
 
 impl Server {
-    /// The answers of all that are asked, or of so many. How many there are they say themselves. `prefix`: what the subjects of
-    /// a front's requests begin with.
+    /// Sends an admin request to the frontend whose subjects start with `prefix`. Collects `wanted` responses or, if `None`, as
+    /// many as the node count that the responses report.
     pub(super) async fn ask_desk(
         &self,
         (prefix, verb): (&str, &str),

@@ -1,45 +1,45 @@
-//! How the process ends: codes of sysexits.h, and what is printed before.
+//! Process exit codes from sysexits.h, and fatal error messages.
 
 use std::io;
 use std::process::ExitCode;
 
-/// Why the process ends, as sysexits.h numbers it.
+/// Process exit code, numbered as in sysexits.h.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     Ok = 0,
-    /// nats-server's code for everything.
+    /// Generic failure; nats-server uses this code for every error.
     General = 1,
-    /// The command line is wrong.
+    /// Invalid command line.
     Usage = 64,
-    /// A file or folder to read is not there.
+    /// An input file or directory does not exist.
     NoInput = 66,
     /// A port or a store is in use, or a server cannot be reached.
     Unavailable = 69,
-    /// A defect of the program.
+    /// Internal error: a bug in the program.
     Software = 70,
-    /// The system refused something it should not (threads, sockets).
+    /// An unexpected operating system error, such as a failure to create a thread or socket.
     OsError = 71,
-    /// A file or folder cannot be made.
+    /// A file or directory cannot be created.
     CannotCreate = 73,
     /// Reading or writing failed.
     IoError = 74,
-    /// Not permitted, such as a port below 1024.
+    /// Permission denied, for example to bind a port below 1024.
     NoPermission = 77,
-    /// The configuration is wrong.
+    /// Invalid configuration.
     Config = 78,
 }
 
-/// An end with something to say on standard error.
+/// A fatal error: an exit code and a message for standard error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .lines.join("\n"))]
 pub struct Failure {
     pub exit: Exit,
-    /// Whole lines, without a line end.
+    /// Message lines, without trailing newlines.
     pub lines: Vec<String>,
 }
 
 impl Exit {
-    /// The code for a socket that could not be bound.
+    /// The exit code for a failure to bind a socket.
     pub fn of_bind(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::AddrInUse => Self::Unavailable,
@@ -51,10 +51,10 @@ impl Exit {
     }
 }
 
-/// Ends the process here and now, while other threads are in the middle of something: what is on disk is whole at any
-/// moment, but threads of RocksDB that still run would find its static objects gone.
+/// Terminates the process without running exit handlers, which would destroy RocksDB's static objects while its threads still
+/// use them. The data on disk is consistent at any moment.
 pub fn at_once(exit: Exit) -> ! {
-    // SAFETY: it takes no pointer, and nothing of this process is used after it.
+    // SAFETY: `_exit` takes no pointers and does not return.
     unsafe { libc::_exit(exit as i32) }
 }
 

@@ -56,7 +56,8 @@ impl Server {
     }
 }
 
-/// What the stream is, and what to use instead. `None`: the removal is harmless, or the manual documents it.
+/// Explains why the stream must not be removed and which command to use instead. `None` if the removal is harmless or a
+/// documented procedure.
 fn objection(stream: &str, kind: StreamKind, removal: Removal) -> Option<String> {
     Some(match kind {
         StreamKind::Plain => return None,
@@ -101,7 +102,7 @@ fn alternative(stream: &str, removal: Removal) -> Option<&'static str> {
     })
 }
 
-/// A name as a shell argument.
+/// Quotes a name for use as a shell argument.
 fn quote(name: &str) -> String {
     if name.chars().all(|c| c.is_alphanumeric() || "._-/".contains(c)) {
         name.to_owned()

@@ -13,7 +13,7 @@ use super::args::{Kv, KvVerb, Storage};
 use super::internal::Removal;
 use super::{Server, confirm, print, tame};
 
-/// Streams that are buckets begin with it.
+/// Name prefix of the streams that back key-value buckets.
 const PREFIX: &str = "KV_";
 
 impl Server {
@@ -79,7 +79,7 @@ impl Server {
                 self.entries(history.map_err(anyhow::Error::from), false).await
             }
             KvVerb::Rm { bucket, force } => {
-                // A topic may have the name of a bucket's stream.
+                // A Kafka topic's partition can have the same name as a bucket's stream.
                 self.ensure_removable(&format!("{PREFIX}{bucket}"), Removal::Delete)
                     .await?;
                 confirm(force, &format!("Delete bucket {bucket} and all its keys"))?;
@@ -175,7 +175,7 @@ impl Server {
         if no_follow && store.status().await?.values() == 0 {
             return Ok(());
         }
-        // Changes from now on; with the history, what is there before.
+        // Watch for future changes, preceded by the stored revisions if they are requested.
         let changes = match history || no_follow {
             true => store.watch_with_history(key).await?,
             false => store.watch(key).await?,

@@ -47,7 +47,7 @@ use pubsub::{Pub, Sub};
 use topic::Topic;
 use url::ServerUrl;
 
-/// What to do with a server.
+/// A client subcommand with its arguments.
 #[derive(Debug)]
 pub enum Command {
     Stream(Stream),
@@ -68,10 +68,10 @@ pub enum Command {
     Migrate(Migrate),
 }
 
-/// Leaves the order to go on alone in a node's data folder.
+/// Writes the forced recovery marker into a node's data directory.
 pub type OrderRecovery = fn(&Path) -> std::io::Result<()>;
 
-/// Does it, and ends with 0, with 69 where the server cannot be reached, else with 1.
+/// Runs a subcommand. The exit code is 0 on success, 69 if the server is unreachable, and otherwise 1.
 pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Failure> {
     if let Command::Cluster(Cluster {
         verb: ClusterVerb::Recover { folder, force },
@@ -167,7 +167,7 @@ struct Server {
     as_json: bool,
     /// The last error that the server sent, or empty.
     refusal: tokio::sync::watch::Receiver<String>,
-    /// Changes when the connection is lost. The library also drops it at a message whose headers are not UTF-8.
+    /// Signals each lost connection. The client library also disconnects on a message whose headers are not UTF-8.
     disconnects: tokio::sync::watch::Receiver<()>,
 }
 
@@ -184,7 +184,7 @@ async fn connect(client: &Client) -> Result<Server> {
     bail!("{}", errors.join("\n"))
 }
 
-/// An invalid URL is not echoed: any part of it may be a password.
+/// Parses a comma-separated list of URLs. An invalid URL is not echoed, because any part of it may be a password.
 fn server_urls(list: &str) -> Result<Vec<ServerUrl>> {
     let urls = list.split(',').map(str::trim).filter(|url| !url.is_empty());
     let urls: Vec<ServerUrl> = urls.map(ServerUrl::parse).collect();
@@ -268,7 +268,7 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
 }
 
 impl Server {
-    /// Asks the API; `subject` without its prefix.
+    /// Sends a JetStream API request. `subject` excludes the API prefix.
     async fn ask(&self, subject: &str, request: &Value) -> Result<Value> {
         api_result(self.context.request(subject.to_owned(), request).await?)
     }
@@ -290,7 +290,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// Asks a person before something is lost.
+/// Prompts for confirmation of a destructive action, unless `forced`. Fails if standard input is not a terminal.
 fn confirm(forced: bool, what: &str) -> Result<()> {
     if forced {
         return Ok(());
@@ -309,7 +309,7 @@ fn confirm(forced: bool, what: &str) -> Result<()> {
     }
 }
 
-/// An error with its causes, leaving out those that an outer message already quotes. It is safe for a terminal.
+/// Formats an error with its causes, escaped for the terminal. Omits causes that an outer message already quotes.
 fn describe(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {

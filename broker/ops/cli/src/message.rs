@@ -1,4 +1,4 @@
-//! Messages as the commands read them, and their `--json` fields. Binary data gets a `_base64` field.
+//! Messages read by CLI commands, and their `--json` output. Binary data gets a `_base64` field.
 
 use std::borrow::Cow;
 

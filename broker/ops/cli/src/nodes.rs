@@ -1,4 +1,4 @@
-//! Draining and removing nodes: what is asked of the node that leads the group of names.
+//! Draining, removing and rebalancing nodes, through requests to the metadata leader.
 
 use std::time::{Duration, Instant};
 
@@ -7,16 +7,16 @@ use serde_json::{Value, json};
 
 use super::{Server, print};
 
-/// Time between two looks at how far something is.
+/// Interval between progress requests.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Time after which something is said again that has not changed.
+/// Interval for repeating an unchanged progress message.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// How long what a node has may have nowhere to go: another node may only be starting again.
+/// Fail after a node's replicas have had no destination for this long. The wait allows for another node that is only restarting.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What was said to whoever waits.
+/// Prints rate-limited progress messages while waiting for a node operation.
 struct Said {
     last: String,
     at: Instant,
@@ -32,7 +32,7 @@ impl Said {
         }
     }
 
-    /// Says it where it is new, or was said long ago.
+    /// Prints the message if it differs from the last one, or if `REPEAT_INTERVAL` has passed.
     fn now(&mut self, text: String) {
         if text != self.last || self.at.elapsed() >= AGAIN {
             eprintln!("{text}");
@@ -41,7 +41,7 @@ impl Said {
         }
     }
 
-    /// Says it when nothing else was said for long.
+    /// Prints the message only if nothing was printed for `REPEAT_INTERVAL`.
     fn again(&mut self, text: String) {
         if self.at.elapsed() >= AGAIN {
             self.now(text);
@@ -57,7 +57,7 @@ impl Said {
     }
 }
 
-/// What a node still has that is to be empty, and what of it has nowhere to go.
+/// Describes how many replicas remain on a node, and which ones no other node can host.
 fn how_far(node: &str, known: &Value) -> String {
     let (state, left) = (print::text(&known["state"]), &known["replicas"]);
     let left = format!("{node} is {state}: {left} replicas are left");
@@ -71,23 +71,23 @@ fn how_far(node: &str, known: &Value) -> String {
 }
 
 impl Server {
-    /// Has something done with a node.
+    /// Sends a node command, such as `DRAIN`, and discards the response.
     pub(super) async fn order(&self, verb: &str, order: Value) -> Result<()> {
         self.ask_nodes(verb, &order).await.map(drop)
     }
 
-    /// All nodes, and what is to become of them.
+    /// Lists all nodes with their membership states.
     pub(super) async fn nodes(&self) -> Result<Vec<Value>> {
         let answer = self.ask_nodes("LIST", &json!({})).await?;
         Ok(answer["nodes"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Returns when the node is in one of these states, or, if there are none, is no part of the cluster any more. Says how
-    /// far it is whenever that changes, and at times when it does not. Fails when what it has had nowhere to go for long.
+    /// Waits until the node is in one of `states` or, if `states` is empty, has left the cluster. Prints progress meanwhile.
+    /// Fails if its replicas have no destination for `STUCK_TIMEOUT`.
     pub(super) async fn await_node(&self, node: &str, states: &[&str]) -> Result<()> {
         let mut said = Said::new();
         loop {
-            // The node that leads may be the one that leaves: then another one answers in a moment.
+            // The departing node may be the metadata leader. A new leader responds shortly, so keep polling after errors.
             match self.nodes().await {
                 Err(error) => said.again(format!("cannot get the progress of {node}: {error}")),
                 Ok(nodes) => {
@@ -117,7 +117,7 @@ impl Server {
         }
     }
 
-    /// Sets one group after the other on its way until none is left to move.
+    /// Starts group moves one at a time until the cluster is balanced.
     pub(super) async fn rebalance(&self) -> Result<()> {
         let mut moved = 0;
         loop {

@@ -1,4 +1,4 @@
-//! How answers are printed. Everything here escapes control characters.
+//! Output formatting for CLI commands. All functions escape control characters.
 
 use std::fmt::Write as _;
 use std::io::Write;
@@ -11,13 +11,13 @@ use crate::message::{Stored, put_headers, put_text_and_bytes};
 use crate::tame;
 pub use crate::tame::cell as text;
 
-/// Texts with commas between them.
+/// Formats an array as a comma-separated list.
 pub fn list(value: &Value) -> String {
     let items = value.as_array().map(Vec::as_slice).unwrap_or_default();
     items.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
-/// Bytes in the unit that reads best.
+/// Formats a byte count in the largest fitting binary unit, such as `1.5 KiB`.
 pub fn bytes(value: &Value) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let Some(mut number) = value.as_f64() else {
@@ -68,7 +68,7 @@ pub fn json(value: &Value) -> Result<()> {
     Ok(writeln!(std::io::stdout().lock(), "{text}")?)
 }
 
-/// Columns as wide as they need to be.
+/// Prints a table, with each column as wide as its widest cell.
 pub fn table(out: &mut impl Write, titles: &[&str], rows: Vec<Vec<String>>) -> Result<()> {
     let rows: Vec<Vec<String>> = rows
         .into_iter()
@@ -93,7 +93,7 @@ pub fn table(out: &mut impl Write, titles: &[&str], rows: Vec<Vec<String>>) -> R
     Ok(())
 }
 
-/// Names and values, one a line.
+/// Prints aligned name and value pairs, one per line.
 pub fn pairs(rows: &[(&str, String)]) -> Result<()> {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let mut out = std::io::stdout().lock();
@@ -103,7 +103,7 @@ pub fn pairs(rows: &[(&str, String)]) -> Result<()> {
     Ok(())
 }
 
-/// One line: `fields` as JSON, or else `text`.
+/// Prints one line: `fields` if `as_json` is set, otherwise `text`.
 pub fn line(as_json: bool, fields: &Value, text: &str) -> Result<()> {
     let line = if as_json {
         tame::json(&fields.to_string())
@@ -115,7 +115,7 @@ pub fn line(as_json: bool, fields: &Value, text: &str) -> Result<()> {
     Ok(out.flush()?)
 }
 
-/// One message of a stream, on one line.
+/// Prints a stream message on one line.
 pub fn message(as_json: bool, message: &Stored) -> Result<()> {
     let Stored { seq, subject, .. } = message;
     let mut fields = json!({"seq": seq, "time": message.time, "subject": subject, "headers": null});
@@ -139,7 +139,7 @@ pub fn entry_json(entry: &Entry) -> Value {
     fields
 }
 
-/// One value of a bucket, on one line.
+/// Prints a key-value entry on one line.
 pub fn entry(as_json: bool, entry: &Entry) -> Result<()> {
     let Entry { revision, key, .. } = entry;
     let text = match entry.operation {

@@ -162,8 +162,8 @@ impl Server {
         }
     }
 
-    /// Waits until the server has processed all earlier commands. The library's `flush` does not, but draining a subscription
-    /// sends a PING, and its PONG shows in the statistics.
+    /// Waits until the server has processed all earlier commands. The NATS client's `flush` does not guarantee that, but
+    /// draining a subscription sends a PING, and the PONG increases the received byte count.
     async fn round_trip(&self) -> Result<()> {
         let received = || self.client.statistics().in_bytes.load(Ordering::Relaxed);
         let before = received();
@@ -172,7 +172,7 @@ impl Server {
             let mut is_answered = false;
             while !is_answered {
                 is_answered = received() != before;
-                // The last pause lets an error reach `unless_refused`.
+                // The sleep after the response gives a server error time to reach `unless_refused`.
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -195,5 +195,6 @@ impl Server {
     }
 }
 
-/// A refusal of this subscription is harmless, and ends a round trip too.
+/// Subject of the temporary subscription in `round_trip`. A permissions error for it is harmless, and also completes the round
+/// trip.
 pub(super) const ROUND_TRIP: &str = "_INBOX.round-trip";

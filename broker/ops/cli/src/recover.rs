@@ -1,4 +1,4 @@
-//! `mainstem cluster recover`: the last resort when most nodes of a cluster are gone for ever.
+//! `mainstem cluster recover`: the last resort after a cluster has permanently lost its quorum.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ writes may appear. The other nodes are removed and can rejoin only with empty da
 they may hold data that this node lacks. Recover the node that was running last. If you can restore a quorum (more than
 half of the nodes), do that instead.";
 
-/// Orders it, if that is meant.
+/// Schedules recovery for the node's next start. Without `--force`, only prints the warning and fails.
 pub(super) fn order(folder: &Path, is_forced: bool, order_recovery: OrderRecovery) -> Result<Exit, Failure> {
     if !folder.join("node").is_file() {
         let what = format!("{} is not the data directory of a cluster node", folder.display());

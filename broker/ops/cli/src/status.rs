@@ -1,4 +1,4 @@
-//! A cluster as its nodes describe it.
+//! Builds the cluster status from the nodes' monitoring responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +7,14 @@ use serde_json::Value;
 
 use super::print;
 
-/// The group of names.
+/// Name of the metadata group in monitoring responses.
 pub(super) const NAMES: &str = "_meta_";
 
-/// A cluster, put together from what its nodes answer.
+/// Cluster status, merged from the responses of all nodes.
 #[derive(Debug, Default, PartialEq, Serialize)]
 pub(super) struct Status {
     pub(super) cluster: String,
-    /// The node that leads the group of names.
+    /// The metadata leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) leader: Option<String>,
     pub(super) nodes: Vec<Node>,
@@ -28,19 +28,19 @@ pub(super) struct Status {
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) id: String,
-    /// It answered.
+    /// The node responded.
     pub(super) online: bool,
     pub(super) connections: u64,
     pub(super) routes: u64,
     pub(super) memory_bytes: u64,
     pub(super) groups_led: usize,
-    /// `active`, `draining`, `drained`, `leaving` or `gone`; empty: nobody can say.
+    /// `active`, `draining`, `drained`, `leaving` or `gone`; empty if unknown.
     pub(super) state: String,
-    /// Groups that it has replicas of, or is to have.
+    /// Number of groups with a current or planned replica on this node.
     pub(super) replicas: u64,
-    /// It votes in the group of names.
+    /// The node is a voter in the metadata group.
     pub(super) voter: bool,
-    /// The newest formats that it understands; 0: nobody can say.
+    /// Highest format version that the node supports; 0 if unknown.
     pub(super) level: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) zone: Option<String>,
@@ -61,12 +61,12 @@ pub(super) struct Group {
 pub(super) struct Replica {
     pub(super) node: String,
     pub(super) online: bool,
-    /// Committed entries that it lacks, as the leader knows.
+    /// Number of committed entries that the replica lacks, according to the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) lag: Option<u64>,
 }
 
-/// Puts together what nodes say. Several may have one name: each is known by its number.
+/// Merges the nodes' server and Raft responses. Nodes are identified by ID, because names need not be unique.
 pub(super) fn gather(servers: &[Value], answers: &[Value]) -> Status {
     let (mut nodes, names) = nodes_of(servers, answers);
     let called = told_apart(&names, &shared_names(&nodes));
@@ -75,7 +75,7 @@ pub(super) fn gather(servers: &[Value], answers: &[Value]) -> Status {
         let group = groups.entry(name.clone()).or_default();
         group.name.clone_from(name);
         let leads = seen["state"] == "LEADER";
-        // Of several that say that they lead, the one of the newest term does.
+        // If several nodes claim leadership, trust the one with the highest term.
         if group.replicas.is_empty() || (leads && number(&seen["term"]) >= group.term) {
             describe(group, seen, &called, leads);
         }
@@ -98,9 +98,9 @@ pub(super) fn gather(servers: &[Value], answers: &[Value]) -> Status {
     }
 }
 
-/// All nodes, and the names of those that have numbers, by these.
+/// Returns all nodes, and a map from Raft node ID to name.
 fn nodes_of(servers: &[Value], answers: &[Value]) -> (Vec<Node>, BTreeMap<String, String>) {
-    // A node without streams has no number but that of its process.
+    // Key by server (process) ID: a node without streams has no Raft node ID.
     let mut there: BTreeMap<String, Node> = BTreeMap::new();
     for answer in servers {
         let stats = &answer["statsz"];
@@ -125,13 +125,14 @@ fn nodes_of(servers: &[Value], answers: &[Value]) -> (Vec<Node>, BTreeMap<String
     }
     let mut nodes: Vec<Node> = there.into_values().collect();
     for (id, name) in &names {
-        // One answer of a node may be late.
+        // A node's Raft response may be missing, so fall back to matching by name.
         let is_it = |node: &&mut Node| node.id == *id || (node.id.is_empty() && node.name == *name);
         if let Some(node) = nodes.iter_mut().find(is_it) {
             node.id.clone_from(id);
             continue;
         }
-        // One that began anew has other numbers than before. Where both are nodes, the list of nodes says so.
+        // A node that rejoined empty has a new ID, so skip an old ID whose name is online. If they are distinct nodes,
+        // [`add_states`] adds the other.
         if !nodes.iter().any(|node| node.online && node.name == *name) {
             nodes.push(Node {
                 name: name.clone(),
@@ -144,7 +145,7 @@ fn nodes_of(servers: &[Value], answers: &[Value]) -> (Vec<Node>, BTreeMap<String
     (nodes, names)
 }
 
-/// A node that has answered.
+/// A node entry for the sender of a response.
 fn answered(answer: &Value) -> Node {
     Node {
         name: print::text(&answer["server"]["name"]),
@@ -153,7 +154,7 @@ fn answered(answer: &Value) -> Node {
     }
 }
 
-/// What each node is called where others are named as well, by its number: `n1`; `n1#7` where several are called so.
+/// Maps each node ID to a display name: `n1`, or `n1#7` if several nodes share the name.
 fn told_apart(names: &BTreeMap<String, String>, shared: &BTreeSet<&str>) -> BTreeMap<String, String> {
     let called = |(id, name): (&String, &String)| match shared.contains(name.as_str()) {
         true => (id.clone(), format!("{name}#{id}")),
@@ -162,7 +163,7 @@ fn told_apart(names: &BTreeMap<String, String>, shared: &BTreeSet<&str>) -> BTre
     names.iter().map(called).collect()
 }
 
-/// Names that several nodes have which are there.
+/// Returns the names that several online nodes share.
 pub(super) fn shared_names(nodes: &[Node]) -> BTreeSet<&str> {
     let mut seen = BTreeSet::new();
     let there = nodes.iter().filter(|node| node.online);
@@ -170,21 +171,21 @@ pub(super) fn shared_names(nodes: &[Node]) -> BTreeSet<&str> {
     names.filter(|name| !seen.insert(*name)).collect()
 }
 
-/// The groups of one answer, each with its name.
+/// Iterates over the named Raft groups in a response, each paired with that response.
 fn groups_of(answer: &Value) -> impl Iterator<Item = (&Value, (&String, &Value))> {
     let accounts = answer["data"].as_object().into_iter().flatten();
     let groups = accounts.flat_map(|(_, groups)| groups.as_object().into_iter().flatten());
     groups.map(move |group| (answer, group))
 }
 
-/// The other members of a group that was answered, by their numbers.
+/// Iterates over the peers of a reported group, with their node IDs.
 fn peers_of<'a>(
     (_, (_, seen)): (&'a Value, (&'a String, &'a Value)),
 ) -> impl Iterator<Item = (&'a String, &'a Value)> {
     seen["peers"].as_object().into_iter().flatten()
 }
 
-/// What a node sees of a group. `called`: what each node is called, by its number.
+/// Fills in `group` from one node's view of it. `display_names` maps node IDs to display names.
 fn describe(group: &mut Group, seen: &Value, called: &BTreeMap<String, String>, leads: bool) {
     let called = |id: &str| called.get(id).cloned();
     let own = Replica {
@@ -206,7 +207,7 @@ fn describe(group: &mut Group, seen: &Value, called: &BTreeMap<String, String>, 
     group.streams = number(&seen["streams"]);
 }
 
-/// What is to become of each node.
+/// Adds each node's membership state, from the metadata leader's node list.
 pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
     for known in nodes {
         let (name, id) = (print::text(&known["name"]), print::text(&known["id"]));
@@ -232,7 +233,7 @@ pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
         node.replicas = number(&known["replicas"]);
         node.voter = known["voter"] == true;
         node.zone = known["zone"].as_str().map(str::to_owned);
-        // The node that answers may be so old that it knows of no levels.
+        // An old leader does not report format versions.
         node.level = known["level"].as_u64().unwrap_or(1);
     }
 }

@@ -171,7 +171,8 @@ impl Server {
         Ok(())
     }
 
-    /// Prints messages through one consumer. After a message that the library cannot receive, returns where to continue.
+    /// Prints messages through one ordered consumer. If a binary header disconnects the NATS client, fetches that message
+    /// directly and returns the sequence to resume from.
     async fn tail_from(
         &self,
         stream: &jetstream::stream::Stream,
@@ -218,7 +219,7 @@ impl Server {
     }
 }
 
-/// The configuration that the API is asked for.
+/// Builds the stream configuration from the `--config` file and the flags.
 fn config(create: &CreateStream) -> Result<Value> {
     let mut config = match &create.config {
         None => Map::new(),
@@ -232,7 +233,7 @@ fn config(create: &CreateStream) -> Result<Value> {
         [] => vec![create.name.clone()],
         subjects => subjects.to_vec(),
     };
-    // What is left at its default does not change what the file says.
+    // A flag at its default value does not override the file.
     let mut set = |key: &str, value: Value, is_default: bool| {
         let is_said = is_default && is_whole && config.contains_key(key);
         if !value.is_null() && !is_said {

@@ -1,8 +1,8 @@
-//! Text of users on its way to a terminal: nothing in it may steer that, or turn its lines around.
+//! Escapes untrusted text for terminal output, so that it cannot inject control sequences or change the text direction.
 
 use serde_json::Value;
 
-/// Control characters, and those that change the direction or the shape of what stands beside them.
+/// Whether `c` is a control character, or an invisible character that affects the direction or layout of adjacent text.
 fn is_wild(c: char) -> bool {
     c.is_control()
         || matches!(
@@ -11,7 +11,7 @@ fn is_wild(c: char) -> bool {
         )
 }
 
-/// The text with such characters as escapes: `\u{1b}`.
+/// Escapes unsafe characters in Rust's notation, such as `\u{1b}`.
 pub fn text(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -23,12 +23,12 @@ pub fn text(text: &str) -> String {
     out
 }
 
-/// As [`text`], but line breaks stay.
+/// Like [`text`], but keeps line breaks.
 pub fn lines(lines: &str) -> String {
     lines.split('\n').map(text).collect::<Vec<_>>().join("\n")
 }
 
-/// A value as text; what is not there is `-`.
+/// Formats a JSON value as escaped text; null becomes `-`.
 pub fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
@@ -37,11 +37,11 @@ pub fn cell(value: &Value) -> String {
     }
 }
 
-/// JSON that says the same without such characters.
+/// Replaces unsafe characters in JSON text with `\uXXXX` escapes, which keeps its value unchanged.
 pub fn json(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for c in json.chars() {
-        // Between values there are only line ends and blanks; all of the others are in the first plane.
+        // Outside strings, JSON has only newlines and spaces. All unsafe characters fit in four hex digits.
         match is_wild(c) && c != '\n' {
             true => out.push_str(&format!("\\u{:04x}", u32::from(c))),
             false => out.push(c),

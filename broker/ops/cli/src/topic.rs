@@ -14,7 +14,7 @@ use crate::message::{Header, put_bytes, put_headers};
 use crate::pubsub::Content;
 use crate::{Server, confirm, tame};
 
-/// In base64, it has to fit an admin request.
+/// Maximum record value size: its Base64 encoding must fit in an admin request.
 const MAX_VALUE_BYTES: usize = 180 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

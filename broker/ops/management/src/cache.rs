@@ -12,7 +12,7 @@ use crate::overview::Inventory;
 use crate::sessions::Directory;
 
 const MIN_ITEMS: usize = 5_000;
-/// About a hundred times what scanning an item takes.
+/// Cache lifetime per scanned item: about a hundred times the cost of scanning it.
 const LIFE_PER_ITEM: Duration = Duration::from_micros(100);
 const MAX_LIFE: Duration = Duration::from_secs(30);
 
@@ -24,7 +24,7 @@ pub(crate) struct Caches {
     pub(crate) sessions: Cache<Directory>,
 }
 
-/// By account.
+/// Cached scan results by account.
 #[derive(Default)]
 pub(crate) struct Cache<T>(Arc<Mutex<HashMap<String, Arc<T>>>>);
 
@@ -33,7 +33,7 @@ impl<T: Send + Sync + 'static> Cache<T> {
         self.0.lock().get(account).cloned()
     }
 
-    /// Offers the result of scanning so many items.
+    /// Caches `value` if the scan covered at least `MIN_ITEMS` items, and returns it.
     pub(crate) fn offer(&self, account: &str, items: usize, value: T) -> Arc<T> {
         let value = Arc::new(value);
         if items >= MIN_ITEMS {

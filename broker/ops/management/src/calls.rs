@@ -13,10 +13,11 @@ use tokio::time::timeout;
 
 use crate::{Error, Kind, Result, Service, large_replies};
 
-/// How long a read waits for a node that hangs. A disconnected node costs no time.
+/// Timeout for a read from an unresponsive node. A disconnected node fails immediately.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The calling node authorizes a call. Calls travel as JSON, so later releases may only add optional fields.
+/// A request that one node runs on another. The calling node does the authorization. Calls are sent as JSON, so later releases
+/// may only add optional fields.
 pub(crate) trait NodeCall: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
     const NAME: &'static str;
     type Reply: Serialize + DeserializeOwned + Send;
@@ -91,7 +92,7 @@ impl Service {
         serde_json::from_slice(&reply).map_err(malformed)?
     }
 
-    /// Waits for an election, if there is one.
+    /// Runs a call on the stream's leader, waiting for an election in progress.
     pub(crate) async fn ask_leader<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
         let store = self.store()?;
         match store.streams.place_when_led(stream).await {
@@ -122,13 +123,13 @@ impl Service {
     }
 }
 
-/// One request's reads from all nodes. A node that fails one is not asked again.
+/// Reads from all nodes on behalf of one request. A node that fails a call is skipped in later calls.
 pub(crate) struct Survey<'a> {
     service: &'a Service,
     own: u64,
-    /// The nodes that have answered every call, in the order of their replies.
+    /// The nodes that have responded to every call, in the same order as the returned replies.
     pub(crate) nodes: Vec<RosterNode>,
-    /// The names of the others.
+    /// Names of the nodes that failed to respond.
     pub(crate) missing: Vec<String>,
 }
 
@@ -136,7 +137,7 @@ impl Survey<'_> {
     pub(crate) async fn ask<C: NodeCall>(&mut self, call: &C) -> Vec<C::Reply> {
         let (service, own) = (self.service, self.own);
         let ask = |node: u64| async move {
-            // This node is slow at worst, and its part is worth waiting for.
+            // The local node may be slow but is never unreachable, so give it more time.
             let limit = if node == own {
                 5 * READ_TIMEOUT
             } else {
@@ -167,7 +168,7 @@ impl Survey<'_> {
         replies
     }
 
-    /// The error for something that no node has reported.
+    /// The error for an item that no node reported: not found, or unavailable if some nodes did not respond.
     pub(crate) fn not_found(&self, what: &str, name: &str) -> Error {
         match self.missing.is_empty() {
             true => Error::not_found(what, name),

@@ -1,6 +1,6 @@
-//! Streams as what they stand for: queues, topics, buckets or plain streams.
+//! Classifies streams as queues, topics, buckets or plain streams, and lists them.
 //!
-//! Lists are filtered and paged on this node's metadata. Only then are the leaders asked, with one call each.
+//! Lists are filtered and paged on this node's metadata. Only then are statistics fetched, with one call per leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::model::{BucketKind, Follower, ListQuery, Page, QueueCounts, Stats, U6
 use crate::paging::MAX_LIMIT;
 use crate::{Error, Result, Service, Store};
 
-/// Without a quorum, a read goes on with the metadata that this node has.
+/// Timeout for refreshing metadata. Without a quorum, a read continues with this node's copy.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Class {
 
 pub(crate) struct Entry {
     pub(crate) class: Class,
-    /// As the users of its class know it.
+    /// The user-facing name of the queue, topic, bucket or stream.
     pub(crate) name: String,
     /// For a topic, partition 0.
     pub(crate) stream: Definition,
@@ -60,7 +60,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// `None` for a partition other than the first.
+    /// Classifies a stream. Returns `None` for a topic partition other than the first.
     fn new(store: &Store, account: &str, stream: Definition) -> Option<Self> {
         let (class, mut more) = (Class::of(&stream.config), Vec::new());
         let name = match class {
@@ -98,7 +98,7 @@ pub(crate) struct Catalog {
 }
 
 impl Store {
-    /// For a partition that does not exist, an ID that no stream has.
+    /// Returns the stream ID of a partition, or an ID that no stream has if the partition does not exist.
     pub(crate) fn partition_id(&self, account: &str, topic: &str, partition: u32) -> StreamId {
         let stream = self
             .streams
@@ -106,12 +106,12 @@ impl Store {
         stream.map_or(StreamId(0), |stream| stream.id)
     }
 
-    /// Learns what was changed through other nodes, if that is quick. Returns whether it was.
+    /// Catches up with metadata changes made through other nodes. Returns `false` if that fails or exceeds `REFRESH_TIMEOUT`.
     pub(crate) async fn refresh(&self) -> bool {
         timeout(REFRESH_TIMEOUT, self.streams.refresh()).await == Ok(Ok(()))
     }
 
-    /// Finds the stream that holds the `what` of this name.
+    /// Looks up the entry for `stream`. `noun` and `name` describe it in the not-found error.
     pub(crate) async fn entry(
         &self,
         actor: &Actor,
@@ -212,7 +212,7 @@ impl Service {
     }
 }
 
-/// What the leaders have reported.
+/// Statistics reported by the leaders, by stream ID.
 #[derive(Default)]
 pub(crate) struct Figures(HashMap<u64, Figure>);
 
@@ -231,7 +231,7 @@ impl Figures {
 impl Survey<'_> {
     pub(crate) async fn figures(&mut self, ids: Vec<StreamId>) -> Figures {
         let mut figures = Figures::default();
-        // Also without streams, to learn which nodes are missing.
+        // Make one call even without streams, to find out which nodes are missing.
         for start in (0..ids.len().max(1)).step_by(MAX_LIMIT) {
             let call = Statistics {
                 streams: ids[start..].iter().take(MAX_LIMIT).map(|id| id.0).collect(),
@@ -270,7 +270,7 @@ impl NodeCall for Measure {
     }
 }
 
-/// The statistics of those streams that a node leads.
+/// Fetches the statistics of those listed streams that a node leads.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Statistics {
     streams: Vec<u64>,
@@ -314,7 +314,7 @@ fn stats(StreamInfo { state, cluster, .. }: StreamInfo, leader: &str) -> Stats {
     }
 }
 
-/// Looking at a queue does not count as using it, so `x-expires` still applies.
+/// Reads a queue's counts. This does not count as using the queue, so `x-expires` still applies.
 async fn queue_counts(
     store: &Store,
     id: StreamId,

@@ -25,7 +25,7 @@ const KEYS: [&str; 6] = [
 ];
 const MAX_SUBSCRIPTIONS: usize = 1_000;
 
-/// A process, and a connection's number there.
+/// Cluster-wide connection ID: a process ID and the connection's number in that process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct Id(pub(crate) u32, pub(crate) u64);
 
@@ -42,7 +42,7 @@ impl std::fmt::Display for Id {
     }
 }
 
-/// A number or a name to sort by.
+/// Sort key: a number or a name, depending on the sort field, then the ID as a tiebreaker.
 type Key = (u64, String, Id);
 
 impl Service {
@@ -94,7 +94,7 @@ impl Service {
 
     pub async fn disconnect(&self, actor: &Actor, id: &str) -> Result<()> {
         let found = self.locate(actor, id).await;
-        // The ID alone would tell a reader of the audit log nothing.
+        // The ID alone would be meaningless in the audit log, so add the address and name.
         let label = found.as_ref().map_or_else(
             |_| id.to_owned(),
             |(_, found)| format!("{id} {} {:?}", found.address, found.name),
@@ -108,12 +108,12 @@ impl Service {
             .await
     }
 
-    /// The account whose clients are shown. The system account has all.
+    /// The account whose clients are shown; `None` means all accounts, for the system account.
     pub(crate) fn client_scope(&self, actor: &Actor) -> Option<String> {
         Some(actor.account().name.clone()).filter(|name| !actor.sees_all() || *name != self.system_account)
     }
 
-    /// A connection and its node.
+    /// Finds a connection, and returns its node ID and description.
     async fn locate(&self, actor: &Actor, id: &str) -> Result<(u64, Connection)> {
         let mut survey = self.survey()?;
         let replies = survey
@@ -132,7 +132,7 @@ impl Service {
     }
 }
 
-/// A disconnect can publish another client's will, and discard its backlog.
+/// Requires access to all topics, because a disconnect can publish another client's will and discard its backlog.
 pub(crate) fn may_disconnect(principal: &Principal) -> Result<(), Denied> {
     match principal.may_publish_all(b">", Reach::Topics) && principal.may_receive_all(b">", Reach::Topics) {
         true => Ok(()),
@@ -158,7 +158,7 @@ fn since_ns(client: &Client<'_>) -> u64 {
         .as_nanos() as u64
 }
 
-/// The number of a node's matching connections, and the keys of the first ones.
+/// Returns the number of matching connections on a node, and the sort keys of the first ones.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct List {
     account: Option<String>,

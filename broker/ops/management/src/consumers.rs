@@ -15,11 +15,11 @@ use crate::model::{Consumer, ListQuery, Page, U64, time};
 use crate::{Kind, Result, Service};
 
 const KEYS: [&str; 3] = ["name", "lag", "unacknowledged"];
-/// Deliveries wait while this many consumers are described.
+/// Number of consumers described at once. Deliveries wait meanwhile.
 const AT_ONCE: usize = 128;
 
 impl Service {
-    /// Without the broker's own consumers of queues, mirrors and sources.
+    /// Lists consumers, except the broker's internal ones for queues, mirrors and sources.
     pub async fn consumers(
         &self,
         actor: &Actor,
@@ -95,7 +95,7 @@ fn compare(query: &ListQuery, key: &str) -> impl Fn(&Consumer, &Consumer) -> Ord
     }
 }
 
-/// The number of matching consumers that a node leads, and the first ones.
+/// Returns the number of matching consumers on the streams that a node leads, and the first ones in sort order.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct List {
     account: String,

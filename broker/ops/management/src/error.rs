@@ -1,4 +1,4 @@
-//! The service's error. Adapters translate its kind, and pass its message on.
+//! The service's error type. Adapters translate its kind, and pass its message through.
 
 use axum::http::StatusCode;
 use front_http_common::Rejection;

@@ -16,7 +16,7 @@ use crate::model::{Binding, BindingFilter, DestinationType, Exchange, ListQuery,
 use crate::queues::named;
 use crate::{Error, Kind, Result, Service, table};
 
-/// Bindings that are read under one lock.
+/// Number of bindings read per lock acquisition.
 const STEP: usize = 2_048;
 
 impl Service {
@@ -25,7 +25,8 @@ impl Service {
         Ok(operations::topology(&self.store()?.backend, &actor.account().name).await?)
     }
 
-    /// The same or, without a leader, this node's last copy and the nodes that it misses.
+    /// Like [`topology`](Self::topology), but without a leader falls back to this node's last copy. Also returns the names of
+    /// the disconnected nodes in that case.
     async fn known_topology(&self, actor: &Actor) -> Result<(Arc<Topology>, Vec<String>)> {
         if let Ok(current) = timeout(READ_TIMEOUT, self.topology(actor)).await {
             return Ok((current?, Vec::new()));
@@ -47,7 +48,7 @@ impl Service {
         ))
     }
 
-    /// Without the default exchange.
+    /// Lists exchanges, except the default exchange.
     pub async fn exchanges(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Exchange>> {
         let (by_type, matcher) = (query.key(&["name", "type"])? == "type", query.matcher());
         let (topology, missing) = self.known_topology(actor).await?;
@@ -74,7 +75,7 @@ impl Service {
         Ok(exchange(name, self.topology(actor).await?.exchange(name)?))
     }
 
-    /// Succeeds if an equivalent exchange exists.
+    /// Creates an exchange. Succeeds if an equivalent one exists.
     pub async fn create_exchange(&self, actor: &Actor, new: &Exchange) -> Result<()> {
         let work = async {
             let name = named(&new.name)?;
@@ -98,7 +99,7 @@ impl Service {
 
     pub async fn delete_exchange(&self, actor: &Actor, name: &str, if_unused: bool) -> Result<()> {
         let work = async {
-            // In AMQP, deleting a missing exchange succeeds. An operator has mistyped its name.
+            // In AMQP, deleting a missing exchange succeeds. Report it here, because an operator has probably mistyped the name.
             self.exchange(actor, named(name)?).await?;
             Ok(self
                 .store()?
@@ -189,7 +190,7 @@ impl Service {
             .await
     }
 
-    /// An ID also reaches a binding whose key or arguments JSON cannot express.
+    /// Deletes a binding by ID, which also works if JSON cannot express its key or arguments.
     pub async fn delete_binding(&self, actor: &Actor, id: &str) -> Result<()> {
         let found = find(&*self.topology(actor).await?, id);
         let label = found
@@ -223,7 +224,7 @@ impl Service {
             .await?)
     }
 
-    /// A queue must exist, and not be exclusive.
+    /// Checks that a destination queue exists and is not exclusive.
     async fn check_destination(&self, actor: &Actor, link: Link<'_>) -> Result<()> {
         if let Destination::Queue(queue) = link.destination {
             Asker::operator(actor.principal())

@@ -1,4 +1,4 @@
-//! Kafka consumer groups: offsets from the coordinator, and ends from the partitions' leaders.
+//! Kafka consumer groups: committed offsets from the coordinator, and end offsets from the partition leaders.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::{Error, Result, Service};
 const STREAM: &str = reserved::KAFKA_OFFSETS;
 
 impl Service {
-    /// Topics that the actor may neither read nor write are left out of each group.
+    /// Lists consumer groups. Topics that the actor may neither read nor write are omitted from each group.
     pub async fn groups(&self, actor: &Actor, query: &ListQuery, topic: Option<&str>) -> Result<Page<Group>> {
         let (by_lag, matcher, mut survey) = (
             query.key(&["name", "lag"])? == "lag",
@@ -155,7 +155,7 @@ impl Service {
     }
 }
 
-/// The groups that a node coordinates, by name, with their offsets.
+/// Returns the groups that a node coordinates, sorted by name, with their offsets.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct List {
     account: String,
@@ -196,7 +196,7 @@ fn group(found: GroupLag) -> Group {
     }
 }
 
-/// The coordinator checks the permissions.
+/// Deletes a group on its coordinator, which checks the user's permissions.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Delete {
     account: String,

@@ -1,7 +1,7 @@
 //! Large replies between nodes, which the caller fetches in chunks.
 //!
-//! Replies share a bounded queue with those to forwarded publishes. A whole large reply would delay these, or overflow the queue and
-//! fail them.
+//! Replies share a bounded queue with the responses to forwarded publishes. Sending a large reply at once would delay those, or
+//! overflow the queue and fail them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,14 +15,15 @@ use parking_lot::Mutex;
 /// The name of the call for one chunk. Its request is `[ID, offset]`.
 pub(crate) const CHUNK: &str = "reply.chunk";
 const CHUNK_BYTES: usize = 256 << 10;
-/// How long a reply is kept for a caller that may have given up.
+/// How long an unfetched reply is kept, in case the caller has gone away.
 const LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct LargeReplies(Arc<Mutex<HashMap<u64, Bytes>>>);
 
 impl LargeReplies {
-    /// Returns what to send: a small reply itself, which is a JSON object, or `[ID, length]` for a large one.
+    /// Returns the bytes to send: a small reply itself, which is a JSON object, or `[ID, length]` for a large one, which is
+    /// stored for fetching.
     pub(crate) fn offer(&self, reply: Bytes) -> Bytes {
         if reply.len() <= CHUNK_BYTES {
             return reply;
@@ -36,7 +37,7 @@ impl LargeReplies {
         format!("[{id},{length}]").into()
     }
 
-    /// The last chunk releases the reply.
+    /// Returns one chunk of a stored reply. The reply is released with its last chunk.
     pub(crate) fn chunk(&self, request: &[u8]) -> Option<Bytes> {
         let (id, offset): (u64, usize) = serde_json::from_slice(request).ok()?;
         let mut held = self.0.lock();
@@ -52,7 +53,7 @@ impl LargeReplies {
     }
 }
 
-/// Calls another node, and returns its whole reply.
+/// Calls another node, and reassembles its reply if it is chunked.
 pub(crate) async fn fetch(streams: &Streams, node: u64, request: &Request) -> Result<Bytes, Error> {
     let first = streams.call_if_upgraded(node, request).await?.json;
     let Ok((id, length)) = serde_json::from_slice::<(u64, usize)>(&first) else {

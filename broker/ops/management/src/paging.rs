@@ -8,7 +8,7 @@ use crate::{Kind, Result};
 const DEFAULT_LIMIT: usize = 100;
 pub(crate) const MAX_LIMIT: usize = 1_000;
 
-/// Finds a text in any case.
+/// Case-insensitive substring search.
 #[derive(Clone)]
 pub(crate) struct Matcher(String);
 
@@ -16,7 +16,7 @@ impl Matcher {
     pub(crate) fn matches(&self, text: &str) -> bool {
         match self.0.as_bytes() {
             [] => true,
-            // Spares most names an allocation.
+            // ASCII fast path, which avoids an allocation for most names.
             wanted if text.is_ascii() => text
                 .as_bytes()
                 .windows(wanted.len())
@@ -26,7 +26,7 @@ impl Matcher {
     }
 }
 
-/// Unlike `str::to_lowercase`, this does not depend on a letter's place in its word.
+/// Lowercases each character independently. `str::to_lowercase` depends on a letter's position in its word.
 fn fold(text: &str) -> String {
     text.chars().flat_map(char::to_lowercase).collect()
 }
@@ -43,7 +43,7 @@ impl ListQuery {
         Matcher(fold(&self.search))
     }
 
-    /// The requested one of a list's sort keys; by default the first.
+    /// Returns the requested sort key, which must be one of `keys`. Defaults to the first.
     pub(crate) fn key(&self, keys: &[&'static str]) -> Result<&'static str> {
         let wanted = self.sort.strip_prefix('-').unwrap_or(&self.sort);
         let key = keys
@@ -59,7 +59,7 @@ impl ListQuery {
         self.sort.starts_with('-')
     }
 
-    /// Turns an ascending comparison in the requested direction.
+    /// Applies the requested sort direction to an ascending comparison.
     pub(crate) fn direct(&self, ordering: Ordering) -> Ordering {
         if self.is_descending() {
             ordering.reverse()
@@ -72,7 +72,8 @@ impl ListQuery {
         self.offset.saturating_add(self.limit.unwrap_or(DEFAULT_LIMIT))
     }
 
-    /// Sorts, and keeps what is on this page or before it: all that one node can contribute to a merged list.
+    /// Sorts `items` and keeps those up to the end of the requested page, which is all that one node can contribute to a merged
+    /// list.
     pub(crate) fn lead<T>(&self, items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
         if items.len() > self.end() {
             items.select_nth_unstable_by(self.end(), &compare);
@@ -81,7 +82,7 @@ impl ListQuery {
         items.sort_unstable_by(compare);
     }
 
-    /// The page of a sorted list.
+    /// Returns the requested page of a sorted list.
     pub(crate) fn cut<T>(&self, items: Vec<T>) -> Vec<T> {
         items.into_iter().take(self.end()).skip(self.offset).collect()
     }

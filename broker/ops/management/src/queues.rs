@@ -42,7 +42,7 @@ impl Service {
         Ok(queue(&entry, &self.figures_of(&entry).await?))
     }
 
-    /// Succeeds if an equivalent queue exists.
+    /// Creates a queue. Succeeds if an equivalent one exists.
     pub async fn create_queue(&self, actor: &Actor, new: &NewQueue) -> Result<()> {
         let work = async {
             let wish = wish(new)?;
@@ -68,7 +68,7 @@ impl Service {
         actor.change(Role::Operator, "queue.purge", name, work).await
     }
 
-    /// Returns the number of ready messages that it had.
+    /// Deletes a queue, and returns the number of ready messages that it had.
     pub async fn delete_queue(
         &self,
         actor: &Actor,
@@ -79,7 +79,7 @@ impl Service {
         let work = async {
             permissions::delete_queue(actor.principal(), &Wish::named(named(name)?))?;
             let (store, asker) = (self.store()?, Asker::operator(actor.principal()));
-            // In AMQP, deleting a missing queue succeeds. An operator has mistyped its name.
+            // In AMQP, deleting a missing queue succeeds. Report it here, because an operator has probably mistyped the name.
             asker.find(&store.backend, name).await?;
             Ok(operations::delete_queue(&asker, &store.backend, name, (if_unused, if_empty)).await?)
         };
@@ -118,7 +118,7 @@ impl Service {
             .await
     }
 
-    /// Has no effect on a broker with users, whose accounts are configured.
+    /// Creates a virtual host. Has no effect on a broker with users, whose accounts come from the configuration.
     pub async fn create_vhost(&self, actor: &Actor, name: &str) -> Result<()> {
         let work = async {
             if name == self.system_account {
@@ -139,7 +139,7 @@ impl Service {
     }
 }
 
-/// A policy must reach all its queues, even if the request times out.
+/// Runs a policy change in its own task, so that it reaches all its queues even if the request times out.
 async fn finish<T: Send + 'static>(
     work: impl Future<Output = Result<T, PolicyError>> + Send + 'static,
 ) -> Result<T> {
@@ -177,7 +177,7 @@ pub(crate) fn wish(new: &NewQueue) -> Result<Wish> {
     })
 }
 
-/// A queue without its statistics.
+/// Describes a queue from its stream configuration, without statistics.
 pub(crate) fn definition(config: &StreamConfig) -> Queue {
     let (life, arguments) = (
         Life::of_metadata(&config.metadata),

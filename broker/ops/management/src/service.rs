@@ -1,4 +1,4 @@
-//! A node's service, and the parts of the broker that it works on.
+//! A node's administration service, and the broker components that it uses.
 
 use std::sync::{Arc, OnceLock};
 
@@ -55,7 +55,7 @@ pub struct Service {
     pub(crate) sources: Vec<(Protocol, Source)>,
     pub(crate) bridges: OnceLock<Arc<dyn BridgeStatus>>,
     pub(crate) runtime: Handle,
-    /// Tells this process from the node's earlier ones, whose connections had the same numbers.
+    /// Random ID that distinguishes this process from the node's earlier ones, which used the same connection numbers.
     pub(crate) process: u32,
     pub(crate) started: jiff::Timestamp,
     pub(crate) caches: Caches,
@@ -66,7 +66,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Other nodes' calls run on the current runtime.
+    /// Creates the service. Calls from other nodes run on the current runtime.
     pub fn new(parts: Parts) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(&parts.clients.node),
@@ -100,7 +100,7 @@ impl Service {
         }
     }
 
-    /// A cluster node without streams still reports its connections.
+    /// Serves node calls on a client-only node, which has no streams but still reports its connections.
     pub fn serve_as_guest(self: &Arc<Self>, guest: &Guest) {
         guest.serve_call(self, calls::serve);
     }

@@ -17,10 +17,10 @@ use crate::paging::MAX_LIMIT;
 use crate::{Result, Service};
 
 const STREAM: &str = reserved::MQTT_SESSIONS;
-/// How long the backlogs of a page are counted, and that of a single session.
+/// Time budgets for counting backlogs: for a page of sessions, and for a single session.
 const COUNTING: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 
-/// Sorted names, and whether each is connected.
+/// Sorted client IDs, each with whether it is connected.
 #[derive(Default)]
 pub(crate) struct Directory {
     names: Vec<(String, bool)>,
@@ -142,7 +142,7 @@ impl Service {
     }
 }
 
-/// The names of a node's clients, and of the stored sessions that it answers for.
+/// Returns the client IDs connected to a node, and those of the stored sessions if it is responsible for them.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Ids {
     account: String,
@@ -171,7 +171,7 @@ pub(crate) struct Describe {
 impl Describe {
     async fn gather(&self, survey: &mut Survey<'_>) -> Vec<MqttSession> {
         let mut found: Vec<_> = survey.ask(self).await.into_iter().flatten().collect();
-        // A connection knows better than the stored record.
+        // Sort connected sessions last, so that their live state replaces the stored record.
         found.sort_by_key(|session| session.connected);
         let mut found: HashMap<_, _> = found
             .into_iter()
@@ -229,7 +229,7 @@ fn session(service: &Service, shown: Shown) -> MqttSession {
     }
 }
 
-/// Ends a connected session, or removes a stored one. Replies whether there was one.
+/// Ends a connected session, or removes a stored one. The reply says whether it existed.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct End {
     pub(crate) account: String,

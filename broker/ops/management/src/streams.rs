@@ -25,7 +25,7 @@ impl BucketKind {
 }
 
 impl Service {
-    /// Without those of queues, topics and buckets.
+    /// Lists streams, except those that back queues, topics and buckets.
     pub async fn streams(
         &self,
         actor: &Actor,
@@ -189,7 +189,8 @@ impl Service {
             .map(drop)
     }
 
-    /// Purges or deletes a stream, unless it is of another class: that would damage a topic, a queue or the broker's own state.
+    /// Purges or deletes a stream. Fails if it is not of `class`, because that would damage a topic, a queue or the broker's own
+    /// state.
     async fn remove(&self, actor: &Actor, verb: &str, class: Class, name: &str) -> Result<u64> {
         if self.store()?.entry(actor, name, ("stream", name)).await?.class != class {
             return Err(Kind::Conflict.with(format!(

@@ -1,11 +1,11 @@
-//! Arguments as JSON, and back.
+//! Converts AMQP argument tables to and from JSON.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use wire_amqp::{Array, Table, Value as Field};
 
-/// All types of AMQP's, as far as JSON has them.
+/// Converts a table to JSON, mapping each AMQP type to the closest JSON type.
 pub(super) fn read(table: &Table<'_>) -> BTreeMap<String, Value> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     table
@@ -29,7 +29,7 @@ fn value(field: &Field<'_>) -> Value {
     }
 }
 
-/// The fields of a table. Integers have 64 bits.
+/// Encodes arguments as the fields of an AMQP table. Integers become 64-bit.
 ///
 /// # Errors
 /// A name is too long, or a value is an array or a table.

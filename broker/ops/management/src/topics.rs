@@ -11,12 +11,12 @@ use crate::catalog::{Class, Entry, Figures};
 use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, U64};
 use crate::{Error, Result, Service};
 
-/// The source of a setting that the topic overrides.
+/// Kafka's config source code for a setting that the topic overrides.
 const TOPIC_SOURCE: i8 = 1;
 const PURGED_AT_ONCE: usize = 32;
 
 impl Service {
-    /// Those that were created as topics, and that the actor may read or write.
+    /// Lists the topics that the actor may read or write. Plain streams are not included.
     pub async fn topics(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Topic>> {
         let store = self.store()?;
         let scope = store.topics.scope(actor.principal());
@@ -29,7 +29,7 @@ impl Service {
         self.list_entries(actor, query, is_wanted, topic).await
     }
 
-    /// Also finds a plain stream, which Kafka clients see as a topic.
+    /// Describes a topic. Also finds a plain stream, which Kafka clients see as a topic.
     pub async fn topic(&self, actor: &Actor, name: &str) -> Result<Topic> {
         let entry = self.topic_entry(actor, name).await?;
         let figures = self.figures_of(&entry).await?;
@@ -99,7 +99,7 @@ impl Service {
             .await
     }
 
-    /// Offsets continue where they were.
+    /// Deletes all records of a topic. Offsets are not reset.
     pub async fn purge_topic(&self, actor: &Actor, name: &str) -> Result<u64> {
         let work = async {
             let (store, entry) = (self.store()?, self.topic_entry(actor, name).await?);

@@ -1,4 +1,4 @@
-//! Time stamps, and the lines of nats-server.
+//! Timestamp formats, and nats-server's log line format.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::FATAL;
 
-/// Which clock time stamps show. As a timer of tracing it writes RFC 3339 with microseconds.
+/// The time zone of timestamps. As a `tracing` timer, it writes RFC 3339 with microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clock {
     Local,
@@ -28,7 +28,7 @@ impl FormatTime for Clock {
 }
 
 impl Clock {
-    /// `2026/01/02 15:04:05.000000`
+    /// Writes the current time in the form `2026/01/02 15:04:05.000000`.
     fn write_as_nats_server(self, out: &mut Writer<'_>) -> fmt::Result {
         let format = "%Y/%m/%d %H:%M:%S%.6f";
         match self {

@@ -1,7 +1,7 @@
-//! The process's log: what is written, in which shape, where to; all of it changeable while running.
+//! Logging: filter, format and destination, all of which can be changed at run time.
 //!
-//! Lines are formatted where they arise and written by a thread of their own ([`writer`]), so that a slow disk or
-//! terminal never holds a worker.
+//! Lines are formatted on the calling thread and written by a dedicated thread ([`writer`]), so that a slow disk or terminal
+//! never blocks a worker.
 
 mod aliases;
 mod format;
@@ -26,19 +26,19 @@ use tracing_subscriber::{Layer, Registry, fmt, reload};
 use self::format::{Clock, NatsServerLine};
 use self::writer::{Sink, Writer};
 
-/// Target of lines after which the process ends; nats-server's format shows them as `FTL`.
+/// Tracing target of fatal errors, which nats-server's format labels `FTL`.
 pub const FATAL: &str = "fatal";
 
-/// Crates whose debug and trace lines an operator may want to see without asking for them by name.
+/// Target prefixes of this project's crates. Without a filter, only these log at info level and below.
 const OWN_CRATES: &[&str] = &["mainstem", "front_", "wire_", "nats_conf"];
 
-/// Libraries that warn of what our own crates say once, or of what is no harm: of each heartbeat that a node which is down does
-/// not answer. Their errors are written.
+/// Libraries whose warnings are hidden unless debug logging is on. They are harmless or duplicate our own, such as one per
+/// heartbeat to a node that is down. Their errors are still logged.
 const NOISY_CRATES: &[&str] = &["openraft"];
-/// Its only error is that its group has stopped, as in every shutdown.
+/// A target whose errors are hidden too: its only error is that its Raft group has stopped, which happens in every shutdown.
 const HEARTBEAT_WORKER: &str = "openraft::core::heartbeat::worker";
 
-/// Logs why the process has to end. The arguments are those of [`tracing::error!`].
+/// Logs a fatal error. Takes the same arguments as [`tracing::error!`].
 #[macro_export]
 macro_rules! fatal {
     ($($arg:tt)+) => {
@@ -49,7 +49,7 @@ macro_rules! fatal {
 type BoxedLayer<S> = Box<dyn Layer<S> + Send + Sync>;
 type Filtered = Layered<reload::Layer<BoxedLayer<Registry>, Registry>, Registry>;
 
-/// Why the log cannot be as it should.
+/// A failure to set up or reconfigure logging.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("cannot open the log file {path}: {error}")]
@@ -60,7 +60,7 @@ pub enum LogError {
     Start(String),
 }
 
-/// Changes the log while the process runs. Clones are the same log.
+/// Reconfigures logging at run time. Clones refer to the same logger.
 #[derive(Clone)]
 pub struct LogHandle {
     filter: reload::Handle<BoxedLayer<Registry>, Registry>,
@@ -69,10 +69,10 @@ pub struct LogHandle {
     options: Arc<Mutex<LogOptions>>,
 }
 
-/// Starts the log of this process.
+/// Installs the global logger.
 ///
 /// # Errors
-/// The file cannot be opened, the filter is none, or a log was started before.
+/// The file cannot be opened, the filter is invalid, or a logger is already installed.
 pub fn init(options: &LogOptions) -> Result<LogHandle, LogError> {
     let (subscriber, handle) = build(options)?;
     tracing::subscriber::set_global_default(subscriber)
@@ -84,7 +84,7 @@ impl LogHandle {
     /// Applies new options: level, filter, format and file.
     ///
     /// # Errors
-    /// The file cannot be opened or the filter is none; the log stays as it was then.
+    /// The file cannot be opened or the filter is invalid. The logger is then unchanged.
     pub fn reload(&self, options: &LogOptions) -> Result<(), LogError> {
         let filter = filter_layer(options)?;
         let mut current = self.options.lock();
@@ -102,10 +102,10 @@ impl LogHandle {
         Ok(())
     }
 
-    /// Opens the log file anew, for rotation by renaming. Returns false when there is no file.
+    /// Reopens the log file after rotation. Returns false if no file is configured.
     ///
     /// # Errors
-    /// The file cannot be opened; lines go on into the old one then.
+    /// The file cannot be opened. Logging then continues to the old file.
     pub fn reopen(&self) -> Result<bool, LogError> {
         let current = self.options.lock();
         if let Some(path) = &current.file {
@@ -114,7 +114,7 @@ impl LogHandle {
         Ok(current.file.is_some())
     }
 
-    /// Waits until every line so far is written, two seconds at most. Call it before the process ends.
+    /// Waits up to two seconds for all queued lines to be written. Call it before the process exits.
     pub fn flush(&self) {
         self.writer.flush();
     }
@@ -141,7 +141,7 @@ fn open(file: Option<&Path>) -> Result<Sink, LogError> {
         return Ok(Sink::StandardError);
     };
     let open = |path: &Path| -> io::Result<File> {
-        // As nats-server: others than the group have no business in it.
+        // Not world-readable, as in nats-server.
         OpenOptions::new()
             .append(true)
             .create(true)
@@ -154,7 +154,7 @@ fn open(file: Option<&Path>) -> Result<Sink, LogError> {
     })
 }
 
-/// Decides which lines are written.
+/// Builds the layer that decides which events are logged.
 fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> {
     if let Some(filter) = &options.filter {
         let filter =
@@ -170,7 +170,7 @@ fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> 
     let is_written = move |metadata: &Metadata<'_>| match *metadata.level() {
         Level::TRACE => trace && is_own(metadata.target()),
         Level::DEBUG => debug && is_own(metadata.target()),
-        // What libraries do is of no interest; what goes wrong in them is.
+        // Libraries only log warnings and errors.
         Level::INFO => least >= Level::INFO && is_own(metadata.target()),
         Level::WARN => least >= Level::WARN && (debug || !is_noisy(metadata.target())),
         Level::ERROR => debug || metadata.target() != HEARTBEAT_WORKER,
@@ -193,14 +193,14 @@ fn is_noisy(target: &str) -> bool {
     NOISY_CRATES.iter().any(|name| target.starts_with(name))
 }
 
-/// Shapes the lines.
+/// Builds the layer that formats events.
 fn line_layer(options: &LogOptions, writer: Writer) -> BoxedLayer<Filtered> {
     let is_terminal = options.file.is_none() && io::stderr().is_terminal();
     let with_colors = is_terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let layer = fmt::layer().with_ansi(with_colors).with_writer(writer);
     let clock = if options.utc { Clock::Utc } else { Clock::Local };
     match (options.format, options.time) {
-        // Which part of the program a line is of says nothing to an operator; JSON has it.
+        // The target module means nothing to an operator, so only JSON includes it.
         (LogFormat::Text, true) => layer.with_target(false).with_timer(clock).boxed(),
         (LogFormat::Text, false) => layer.with_target(false).without_time().boxed(),
         (LogFormat::Json, true) => layer.json().flatten_event(true).with_timer(clock).boxed(),

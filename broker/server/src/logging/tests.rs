@@ -1,4 +1,4 @@
-//! What each way of logging writes, and what changing it while it runs does.
+//! Tests of log formats, levels, and reconfiguration at run time.
 
 #![allow(clippy::unwrap_used)]
 
@@ -8,7 +8,7 @@ use tracing::subscriber::with_default;
 
 use super::*;
 
-/// Writes into a file what `log` logs.
+/// Runs `log` with a logger that writes to a temporary file, and returns the file's contents.
 fn logged(options: LogOptions, log: impl FnOnce(&LogHandle, &Path)) -> String {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");

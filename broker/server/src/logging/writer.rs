@@ -1,7 +1,6 @@
-//! A thread that writes log lines, so that nobody else waits for a disk or a terminal.
+//! A dedicated thread that writes log lines, so that no other thread waits for a disk or a terminal.
 //!
-//! What waits to be written is bounded. Past the bound lines are dropped and counted; the count is logged as
-//! soon as there is room again.
+//! The queue is bounded. When it is full, lines are dropped and counted, and the count is logged once the queue has drained.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -14,21 +13,19 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Lines that may wait.
 const MAX_WAITING_LINES: usize = 16_384;
-/// Bytes that may wait.
 const MAX_WAITING_BYTES: usize = 8 << 20;
-/// Lines are joined into writes of at least this size when several wait.
+/// Queued lines are coalesced, and written once they reach this size or the queue is empty.
 const BATCH_BYTES: usize = 32 << 10;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where lines end up.
+/// The destination of log lines.
 pub enum Sink {
     StandardError,
     File(File),
 }
 
-/// Hands lines to the thread. Clones feed the same thread.
+/// Queues lines for the log thread. Clones share the thread.
 #[derive(Clone)]
 pub struct Writer {
     orders: SyncSender<Order>,
@@ -44,12 +41,12 @@ struct Waiting {
 enum Order {
     Line(Vec<u8>),
     Switch(Sink),
-    /// Answer when everything before is written.
+    /// Reply once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
 impl Writer {
-    /// Starts the thread; it ends with the last clone.
+    /// Starts the thread, which exits when the last clone is dropped.
     pub fn start(sink: Sink) -> io::Result<Self> {
         let (orders, inbox) = sync_channel(MAX_WAITING_LINES);
         let waiting = Arc::new(Waiting::default());
@@ -60,13 +57,13 @@ impl Writer {
         Ok(Self { orders, waiting })
     }
 
-    /// Lines from here on go to another sink.
+    /// Redirects subsequent lines to `sink`.
     pub fn switch(&self, sink: Sink) {
-        // An error means that the thread is gone, and with it everything that could be written.
+        // Sending fails only if the thread has exited, and then nothing can be written anyway.
         let _ = self.orders.send(Order::Switch(sink));
     }
 
-    /// Waits until every line so far is written, or the time is over.
+    /// Waits until all queued lines are written, for at most [`FLUSH_TIMEOUT`].
     pub fn flush(&self) {
         let (done, wait) = sync_channel(1);
         if self.orders.send(Order::Flush(done)).is_ok() {
@@ -114,7 +111,7 @@ fn single_line(event: &str) -> Cow<'_, str> {
 }
 
 impl Write for &Writer {
-    /// Takes one whole line: the formatter writes an event at once.
+    /// Queues one complete line. The formatter writes each event in a single call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.line(single_line(&String::from_utf8_lossy(line)).as_bytes());
         Ok(line.len())
@@ -156,7 +153,7 @@ fn write_all(inbox: &Receiver<Order>, mut sink: Sink, waiting: &Waiting) {
         }
         batch.write(&mut sink, waiting);
         if batch.failed {
-            // Complaining now would only fail again.
+            // A warning about lost lines could not be written either.
             continue;
         }
         let lost = waiting.lost_lines.swap(0, Ordering::Relaxed);
@@ -188,7 +185,7 @@ impl Batch {
             Sink::StandardError => io::stderr().lock().write_all(&self.bytes),
             Sink::File(file) => file.write_all(&self.bytes),
         };
-        // A full disk must not stop the broker, and there is no other place to complain to.
+        // A full disk must not stop the broker, and there is nowhere else to report the error.
         self.failed = written.is_err();
         if self.failed {
             waiting.lost_lines.fetch_add(self.lines, Ordering::Relaxed);
@@ -213,7 +210,7 @@ mod tests {
         assert_eq!(single_line("a\r\nb\u{85}c\0\n"), "a\\r\\nb\\u0085c\\u0000\n");
     }
 
-    /// A sink whose reader decides when a write goes on.
+    /// Returns a pipe as a sink, whose writes block until the test reads from it.
     fn blocked_sink() -> (std::io::PipeReader, Sink) {
         let (reader, writer) = std::io::pipe().unwrap();
         (reader, Sink::File(File::from(OwnedFd::from(writer))))

@@ -1,4 +1,4 @@
-//! What a start says in the log. Client suites wait for some of these lines: they are nats-server's to the letter.
+//! Startup log messages. Client test suites wait for some of these lines, so they match nats-server's exactly.
 
 use front_http_common::Api;
 use front_nats::monitor::snapshot::MonitoringAddress;

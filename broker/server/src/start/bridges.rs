@@ -1,4 +1,4 @@
-//! Bridges to other MQTT brokers: on which nodes they may run, and what their peers know them by.
+//! Starts the MQTT bridges on nodes that can run them, and chooses the prefix of their client IDs.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ pub(super) fn new(options: &Options, mqtt: &Arc<front_mqtt::Front>) -> Arc<Bridg
     Bridges::new(Arc::clone(mqtt), name(options))
 }
 
-/// The same after each start, and on all nodes of a cluster.
+/// Returns the client ID prefix, which is stable across restarts and the same on all nodes of a cluster.
 fn name(options: &Options) -> String {
     match (&options.cluster.listen, &*options.nats.server_name) {
         (Some(_), _) => options.cluster.name.clone(),
@@ -18,12 +18,12 @@ fn name(options: &Options) -> String {
     }
 }
 
-/// Has the bridges that the configuration names.
+/// Applies the configured bridges.
 pub(super) async fn set(bridges: &Bridges, options: &Options) {
     let is_guest = options.cluster.listen.is_some() && !options.streams.enabled;
     match is_guest {
         false => bridges.set(&options.bridges).await,
-        // It has no sessions that could outlive a connection.
+        // A client-only node cannot store the persistent sessions that bridges need.
         true if !options.bridges.is_empty() => {
             tracing::info!("streams are disabled on this node: bridges run on other nodes");
         }

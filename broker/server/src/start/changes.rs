@@ -1,4 +1,4 @@
-//! Notices that a reload would read something else: certificates and secrets are renewed by programs that send no signal.
+//! Detects changes to the configuration and its files, because the tools that renew certificates and secrets send no signal.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -9,21 +9,21 @@ use mainstem_config::options::Options;
 
 use super::Reload;
 
-/// Looks from time to time, where the options want it.
+/// Polls for changes, if `reload_interval` is set.
 pub(super) struct Changes {
-    /// What was there at the last look.
+    /// The result of the last poll.
     seen: Option<Seen>,
 }
 
 #[derive(PartialEq)]
 struct Seen {
     read: Result<Options, String>,
-    /// What each file of a certificate or key held; `None`: it could not be read.
+    /// Hash of each certificate and key file; `None` if it was unreadable.
     files: Vec<Option<u64>>,
 }
 
 impl Changes {
-    /// Changes since these options were read: a start takes its time, and what is renewed meanwhile counts.
+    /// Takes the baseline before startup, so that a file renewed during a slow startup counts as a change.
     pub(super) fn since(options: &Options) -> Self {
         let seen = options
             .reload_interval_ms
@@ -31,14 +31,14 @@ impl Changes {
         Self { seen }
     }
 
-    /// Returns when something is other than it was.
+    /// Waits for the next change.
     pub(super) async fn next(&mut self, options: &Options, reload: &Reload) {
         let Some(interval_ms) = options.reload_interval_ms else {
             return std::future::pending().await;
         };
         loop {
             let now = Seen::look(options, reload);
-            // The start may have read all of it long ago: the first look counts as a change.
+            // Without a baseline, the files may have changed since startup, so the first poll counts as a change.
             let is_other = self.seen.as_ref().is_none_or(|before| *before != now);
             self.seen = Some(now);
             if is_other {

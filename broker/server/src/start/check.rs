@@ -1,4 +1,4 @@
-//! What would end a start, beside what is wrong with the configuration itself. No port is opened, and nothing is written.
+//! Preflight checks for startup failures other than an invalid configuration. They open no port and write nothing.
 
 use std::io;
 use std::path::Path;
@@ -8,10 +8,10 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::{StartError, streams};
 
-/// Looks at the files and folders that a start writes to.
+/// Checks the files and directories that startup writes to.
 ///
 /// # Errors
-/// One of them can not be written.
+/// One of them is not writable.
 pub fn check(options: &Options) -> Result<(), StartError> {
     let files = [
         ("the log file", &options.log.file),
@@ -40,14 +40,14 @@ fn not_writable(what: &str, path: &Path, source: io::Error) -> StartError {
     }
 }
 
-/// Whether files can be made in a folder, which is made where it is not there.
+/// Checks that files can be created in `dir`, or that `dir` itself can be created.
 fn may_make(folder: &Path) -> io::Result<()> {
-    // A link that leads nowhere is there.
+    // A dangling symlink counts as existing.
     let there = folder.ancestors().find(|part| part.symlink_metadata().is_ok());
     may_fill(there.unwrap_or(Path::new("")))
 }
 
-/// Whether files can be made in a folder that is there.
+/// Checks that files can be created in the existing directory `dir`.
 fn may_fill(folder: &Path) -> io::Result<()> {
     let folder = match folder.as_os_str().is_empty() {
         true => Path::new("."),
@@ -108,7 +108,7 @@ mod tests {
         };
         assert!(check("log").is_ok());
         assert!(check("gone/log").is_err());
-        // The folder itself in place of a file in it.
+        // The log path names the directory itself.
         assert!(check("").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Why a start ends, and with which status.
+//! Startup errors and their exit codes.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use mainstem_storage::StorageError;
 
 use crate::exit::Exit;
 
-/// Why the broker did not start.
+/// The reason why the broker cannot start, or must restart.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -31,10 +31,10 @@ pub enum StartError {
     Streams(String),
     #[error("{0}")]
     Fixtures(String),
-    /// A node of a cluster has lost something of what it held, and must not take part with the rest.
+    /// A cluster node has lost part of its data, and must not participate with the remainder.
     #[error("{folder} is damaged: {what}", folder = .folder.display())]
     Damaged { what: String, folder: PathBuf },
-    /// The store is whole, and has to be opened again.
+    /// The store is intact, but must be reopened.
     #[error("the store must be reopened: {0}")]
     Held(String),
 }

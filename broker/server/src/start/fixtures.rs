@@ -1,4 +1,4 @@
-//! Which fixtures run, and with whose permissions.
+//! Starts and stops fixtures, with the configured directories and user.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,7 +12,7 @@ use mainstem_fixtures::{Backend, Fixtures, RUNAWAY};
 
 use super::{Broker, StartError};
 
-/// How long a standalone node postpones its readiness for the declarations.
+/// Maximum time that a standalone node delays readiness while the fixtures' declarations are applied.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn directories(

@@ -1,4 +1,4 @@
-//! The fronts beside NATS: all go through each step of the broker's life together.
+//! The frontends other than NATS, which go through startup, reload and shutdown together.
 
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
@@ -35,7 +35,7 @@ pub(super) struct Others {
     pub(super) http: [Serving<front_http_common::Front>; Api::ALL.len()],
 }
 
-/// New configurations of all of them, whose certificates are loaded.
+/// New configurations for all frontends, with their certificates already loaded.
 pub(super) struct AllRenewed {
     mqtt: Renewed<front_mqtt::Front>,
     stomp: Renewed<front_stomp::Front>,
@@ -46,7 +46,7 @@ pub(super) struct AllRenewed {
 }
 
 impl Others {
-    /// They share workers and users with the front of NATS.
+    /// Creates the frontends, which share the NATS frontend's workers and users.
     pub(super) fn new(options: &Options, nats: &Arc<Front>) -> Self {
         let node = || Arc::clone(&nats.node);
         let access = || Arc::clone(&nats.access);
@@ -124,7 +124,7 @@ impl Others {
         }
     }
 
-    /// `is_public`: anybody may come in.
+    /// Binds all ports. With `admits_anonymous`, listeners without a configured host bind to loopback only.
     pub(super) fn bind(
         &mut self,
         options: &Options,
@@ -134,7 +134,7 @@ impl Others {
         self.mqtt.bind(&options.mqtt, is_public, places)?;
         self.stomp.bind(&options.stomp, is_public, places)?;
         self.amqp.bind(&options.amqp, is_public, places)?;
-        // Without streams there would be no topics.
+        // Kafka topics require streams.
         if options.streams.enabled {
             self.kafka_external.bind(&options.kafka, is_public, places)?;
             self.kafka.bind(&options.kafka, is_public, places)?;
@@ -147,7 +147,7 @@ impl Others {
         Ok(())
     }
 
-    /// What gives a worker its part of each front.
+    /// Returns a function that installs each frontend's state on a worker.
     pub(super) fn installer(&self) -> impl Fn(&Rc<Worker>) + Send + Sync + use<> {
         let mqtt = Arc::clone(&self.mqtt.front);
         let stomp = Arc::clone(&self.stomp.front);
@@ -159,7 +159,7 @@ impl Others {
         }
     }
 
-    /// Their metrics and pages, and what operators ask them.
+    /// Registers the frontends' metrics and monitoring pages, and subscribes to the operator subjects.
     pub(super) fn register(&self, registry: &mut Registry, nats: &Front) {
         self.operator_subjects
             .get_or_init(|| Subjects::open(&self.management));
@@ -231,9 +231,8 @@ impl Others {
         }
     }
 
-    /// Their clients are told to go, and come back elsewhere by themselves: they have no word for "soon".
-    ///
-    /// HTTP requests get `timeout` to finish first, because the gateway is a client of the other frontends.
+    /// Disconnects all clients, which then reconnect elsewhere: these protocols have no lame duck notice. HTTP requests get
+    /// `timeout` to finish first, because the gateway is a client of the other frontends.
     pub(super) async fn drain(&mut self, timeout: Duration) {
         let [a, b, c, d, e] = self.http.each_mut().map(|http| http.drain(timeout));
         tokio::join!(a, b, c, d, e);

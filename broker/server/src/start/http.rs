@@ -7,7 +7,7 @@ use front_http_common::{Api, Front, Relay};
 use mainstem_management::{Service, console_app, rabbitmq};
 use mainstem_streams::Streams;
 
-/// The audit log's place in the data directory.
+/// The audit log's subdirectory of the data directory.
 pub(super) const AUDIT_DIRECTORY: &str = "audit";
 
 /// In the order of [`Api::ALL`].
@@ -39,7 +39,7 @@ pub(super) fn attach(
     fronts.iter().for_each(|front| front.set_relay(Some(&relay)));
 }
 
-/// The gateway keeps serving live messages.
+/// Detaches all HTTP frontends from streams. The gateway keeps serving live messages.
 pub(super) fn detach(fronts: &Fronts) {
     fronts.iter().for_each(|front| front.set_relay(None));
     fronts[1..].iter().for_each(|front| front.unmount());

@@ -1,4 +1,4 @@
-//! Starts the broker, and runs it until it is told to stop or can not go on.
+//! Starts the broker, and runs it until a signal or a fatal error stops it.
 
 mod announce;
 mod bridges;
@@ -44,19 +44,19 @@ use self::process::{files, systemd};
 use crate::exit::Exit;
 use crate::logging::LogHandle;
 
-/// Reads the configuration again; the current options are given.
+/// Rereads the configuration, given the current options.
 pub type Reload = Box<dyn Fn(&Options) -> Result<Options, String> + Send>;
 
 /// Monitoring has its own runtime, so that clients cannot starve health probes. One thread answers them while the other renders
 /// a large response.
 const MONITOR_THREADS: usize = 2;
-/// How long it may take, when the broker stops, to tell those who wait for a stream's messages.
+/// Time limit at shutdown for notifying clients, such as consumers with pending pull requests.
 const TELLING: Duration = Duration::from_secs(1);
 
-/// How long it may take to stop once nobody is served any more: a disk that does not answer holds nobody up.
+/// Time limit for shutting down after clients are drained, so that a hung disk cannot keep the process alive.
 const STOPPING: Duration = Duration::from_secs(5);
 
-/// Runs until the process is told to stop.
+/// Runs the broker until it stops, and returns the exit code.
 pub fn run(options: Options, log: LogHandle, reload: Reload) -> ExitCode {
     announce::starting(&options);
     let runtimes = runtime("services", options.limits.pools.service_threads())
@@ -92,7 +92,7 @@ fn runtime(name: &str, threads: usize) -> std::io::Result<Runtime> {
         .build()
 }
 
-/// All that runs.
+/// All components of a running broker.
 struct Broker {
     options: Options,
     open_files: OpenFiles,
@@ -101,16 +101,16 @@ struct Broker {
     bridges: Arc<Bridges>,
     fixtures: Option<mainstem_fixtures::Fixtures>,
     admin: mainstem_monitoring::Serving,
-    /// What monitoring shows over TLS.
+    /// Publishes the monitoring port's TLS configuration on reload.
     admin_tls: Option<watch::Sender<Arc<ServerConfig>>>,
     stop_admin: watch::Sender<bool>,
     stop_workers: watch::Sender<bool>,
     workers: Vec<JoinHandle<()>>,
     files: files::Files,
     streams: Option<streams::Running>,
-    /// The same, for monitoring.
+    /// Shares the running streams with monitoring.
     shown: streams::Shown,
-    /// In a cluster, where there are no streams here.
+    /// Set on a client-only cluster node, which stores no streams.
     guest: Option<Arc<GuestFront>>,
     cluster: Option<cluster::Clustered>,
     readiness: Arc<Readiness>,
@@ -124,7 +124,7 @@ async fn serve(
 ) -> Result<ExitCode, StartError> {
     let mut signals = Signals::listen()?;
     let changes = Changes::since(&options);
-    // A large store may take its time; who does not want to wait for it says so.
+    // Opening a large store can take long, so a stop signal aborts startup.
     let mut broker = tokio::select! {
         broker = Broker::start(options, monitor) => broker?,
         () = signals.another_stop() => {
@@ -146,7 +146,8 @@ async fn serve(
             let is_full = live.is_some_and(|live| live.store.log.is_full().is_some());
             broker.stop().await;
             if is_full {
-                // A store that the disk did not let close still has threads at work.
+                // A full disk may have prevented the store from closing. Its threads are then still running, so skip normal
+                // exit.
                 log.flush();
                 crate::exit::at_once(Exit::Ok);
             }
@@ -155,14 +156,15 @@ async fn serve(
         Err(found) => {
             tracing::error!("the broker cannot continue: {found}");
             end_within(2 * STOPPING, Exit::IoError, &log);
-            // What it holds must not be served; what can not be ended is left to the new process.
+            // Stop serving the damaged data. Anything that does not stop in time is ended by the restart.
             let _ = tokio::time::timeout(STOPPING, broker.stop()).await;
             Err(found)
         }
     }
 }
 
-/// Ends the process when that much time is over, if it is still there. What was acknowledged is on disk at any moment.
+/// Starts a watchdog that exits the process after `limit`. This is safe at any moment, because acknowledged data is already on
+/// disk.
 fn end_within(limit: Duration, exit: Exit, log: &LogHandle) {
     let log = log.clone();
     let end = move || {
@@ -206,8 +208,9 @@ impl Broker {
             let (nats, places) = (options.nats.clone(), Arc::clone(&places));
             move || front_nats::bind(&nats, &places)
         };
-        // A busy disk takes its time to make a store, and launchers wait for the port: it is there at once, and who connects is
-        // answered a moment later. While one that exists is opened, which may take longer, clients find another node.
+        // With a new store, bind first: launchers wait for the port, and creating a store on a busy disk is slow, so early
+        // clients just wait briefly. An existing store may take much longer to open, so bind afterwards and let clients pick
+        // another node.
         let early = streams::is_new(&options).then(&bind).transpose()?;
         let streams = streams::start(&options, &front, &others, cluster.as_ref()).await?;
         let guest = match &streams {
@@ -280,8 +283,8 @@ impl Broker {
         Ok(broker)
     }
 
-    /// Returns when the process has to begin anew: its store has to be opened again, or damage is met, on a node that has peers
-    /// which have what it lost. One that is alone goes on reading.
+    /// Resolves when the process must restart: its store has to be reopened, or damage is detected and peers have copies of the
+    /// lost data. A node without peers keeps serving reads instead.
     fn damage(&self) -> impl Future<Output = StartError> + use<> {
         let (shown, options) = (self.shown.clone(), self.options.clone());
         let is_clustered = self.cluster.is_some();

@@ -1,4 +1,4 @@
-//! Which front hears what streams have to say.
+//! Dispatches the stream service's callbacks to the frontends.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use mainstem_streams::{
     QueuePolicy, Room, Said, Selector, Status, StreamRef, Target,
 };
 
-/// Consumers are JetStream's, but for those of MQTT's shared subscriptions and of queues; publishes are answered by the front
-/// that they came by.
+/// Routes deliveries to JetStream, except those for MQTT shared subscriptions and for queues. Publish outcomes go to the
+/// frontend that published.
 pub(super) struct Fronts {
     pub(super) node: Arc<Node>,
     pub(super) router: Arc<Router>,
@@ -28,7 +28,7 @@ pub(super) struct Fronts {
     pub(super) kafka: Arc<front_kafka::Front>,
     pub(super) topics: Arc<front_kafka::TopicRoutes>,
     pub(super) queues: Arc<Queues>,
-    /// Of those who read queues, by whatever front.
+    /// Inboxes of the queue consumers of all frontends.
     pub(super) inboxes: Inboxes,
 }
 
@@ -54,7 +54,7 @@ impl Outlet for Fronts {
     }
 
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool {
-        // Whoever looks at everything takes nothing in the place of a client that is gone.
+        // A catch-all wildcard subscriber must not count as interest, or it would hide that the client has disconnected.
         match front_mqtt::SharedDeliveries::is_share(subject) || is_inbox(subject) {
             true => self
                 .node

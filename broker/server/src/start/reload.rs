@@ -1,4 +1,4 @@
-//! Reading the configuration again: what can change while the broker runs changes, and what can not is named.
+//! Configuration reload: applies the settings that can change at run time, and logs those that need a restart.
 
 use mainstem_config::options::Options;
 use tokio::time::timeout;
@@ -8,7 +8,7 @@ use super::{Broker, Reload, TELLING, announce, bridges, cluster, monitoring, str
 use crate::logging::LogHandle;
 
 impl Broker {
-    /// Takes over what is new. A mistake in the configuration, or a certificate that can not be used, changes nothing.
+    /// Rereads and applies the configuration. An invalid configuration or an unusable certificate changes nothing.
     pub(super) async fn reload(&mut self, log: &LogHandle, reload: &Reload) {
         systemd::reloading();
         let outcome = match reload(&self.options) {
@@ -77,7 +77,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Starts streams, ends them, or has them go on with other limits.
+    /// Starts or stops streams, or updates their limits.
     async fn reload_streams(&mut self, new: &mut Options) {
         match (self.streams.take(), new.streams.enabled) {
             (Some(running), true) => {
@@ -88,7 +88,7 @@ impl Broker {
             (None, false) => return,
             (Some(running), false) => {
                 self.stop_fixtures().await;
-                // Whoever waits longer than that is told nothing.
+                // Pending pull requests that are not ended within the timeout get no notification.
                 let _ = timeout(TELLING, running.streams.end_requests()).await;
                 self.shown.set(None);
                 running.end().await;
@@ -123,7 +123,7 @@ impl Broker {
         }
     }
 
-    /// Writes the files of the process where they are wanted now, and takes them away where they were.
+    /// Moves the PID file and the ports file if their configured paths have changed.
     fn write_files(&mut self, new: &Options) {
         let paths = |options: &Options| (options.pid_file.clone(), options.ports_file_dir.clone());
         if paths(&self.options) == paths(new) {
@@ -137,7 +137,7 @@ impl Broker {
     }
 }
 
-/// Settings that a running process keeps: the names of those that differ.
+/// Names of the changed settings that need a restart.
 #[derive(Default)]
 struct Fixed(Vec<&'static str>);
 
@@ -150,7 +150,8 @@ impl Fixed {
     }
 }
 
-/// A `tls` section that comes or goes together with its plaintext port waits for the restart as a whole.
+/// Reverts changes of plaintext ports. If a `tls` section is added or removed together with its plaintext port, the entire
+/// section waits for the restart.
 fn keep_plaintext_ports(old: &Options, new: &mut Options, fixed: &mut Fixed) {
     for (section, new) in new.client_tls_mut() {
         let old = old
@@ -166,10 +167,10 @@ fn keep_plaintext_ports(old: &Options, new: &mut Options, fixed: &mut Fixed) {
     }
 }
 
-/// Puts back into `new` what can not change while the process runs. Returns what differed.
+/// Reverts the settings in `new` that cannot change at run time, and returns the names of those that differed.
 fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
     let mut fixed = Fixed::default();
-    // Sockets are open there, and clients, peers and probes know them.
+    // These ports are already bound, and known to clients, peers and probes.
     fixed.keep("the client port", &old.nats.listen, &mut new.nats.listen);
     fixed.keep("nats.port", &old.nats.is_port_off, &mut new.nats.is_port_off);
     match (&old.nats.websocket, &mut new.nats.websocket) {
@@ -221,7 +222,7 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
     }
     keep_plaintext_ports(old, new, &mut fixed);
     fixed.keep("the monitoring port", &old.admin, &mut new.admin);
-    // Other nodes know this one by its name, and streams are placed by tags.
+    // Peers know this node by its name, and stream placement depends on its tags.
     fixed.keep("server_name", &old.nats.server_name, &mut new.nats.server_name);
     let tls = new.cluster.tls.take();
     new.cluster.tls.clone_from(&old.cluster.tls);
@@ -230,25 +231,25 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
         (Some(old), Some(new)) => *old = new,
         (old, mut new) => fixed.keep("cluster tls", old, &mut new),
     }
-    // Who belongs to it was decided when connections logged in.
+    // Connections were assigned to the system account when they authenticated.
     fixed.keep(
         "system_account",
         &old.auth.system_account,
         &mut new.auth.system_account,
     );
-    // Threads and their buffers are made by them.
+    // These limits sized the threads and their buffers at startup.
     fixed.keep(
         "max_pending and other process limits",
         &old.limits,
         &mut new.limits,
     );
     if old.cluster.listen.is_some() {
-        // Others count on its replicas.
+        // Peers rely on this node's replicas.
         fixed.keep("streams", &old.streams.enabled, &mut new.streams.enabled);
     }
     if old.streams.enabled && new.streams.enabled {
         fixed.keep("the data directory", &old.data_dir, &mut new.data_dir);
-        // The store is opened with its caches, and the API under its domain.
+        // The store's caches and the API's domain are fixed when streams start.
         let (old_api, new_api) = (&old.streams, &mut new.streams);
         fixed.keep("streams.domain", &old_api.domain, &mut new_api.domain);
         fixed.keep("streams.strict", &old_api.strict, &mut new_api.strict);

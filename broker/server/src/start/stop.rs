@@ -1,4 +1,4 @@
-//! A broker that runs answers signals, until one of them ends it: by a drain, as a lame duck, or at once.
+//! Signal handling of a running broker, and its three ways of stopping: drain, lame duck mode, or immediately.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -56,7 +56,7 @@ impl Broker {
         }
     }
 
-    /// Leaves groups and clients the time to go on elsewhere, one after the other.
+    /// Waits until the Raft groups can do without this node, and then drains the clients, all within `drain_timeout`.
     async fn drain(&mut self) {
         let began = Instant::now();
         let timeout = Duration::from_millis(self.options.drain_timeout_ms);
@@ -70,7 +70,7 @@ impl Broker {
         tokio::join!(self.others.drain(rest), self.serving.drain(rest));
     }
 
-    /// The same, as nats-server does it.
+    /// Like [`drain`](Self::drain), but with nats-server's lame duck behavior and timeouts.
     async fn lame_duck(&mut self) {
         let began = Instant::now();
         let config = self.serving.front.config.load_full();
@@ -86,7 +86,7 @@ impl Broker {
         tokio::join!(self.others.drain(rest), self.serving.lame_duck(rest, grace));
     }
 
-    /// Clients of the whole cluster are not sent here any more.
+    /// Marks the node as not ready, and stops advertising it to the cluster's clients.
     fn hide(&self) {
         self.readiness.leave();
         if let Some(cluster) = &self.cluster {
@@ -110,7 +110,7 @@ impl Broker {
         self.serving.stop_accepting().await;
         self.others.drain(TELLING).await;
         if let Some(streams) = &self.streams {
-            // Whoever waits longer than that is told nothing, and sees the connection end.
+            // Pending pull requests that are not ended within the timeout only see their connection close.
             let _ = tokio::time::timeout(TELLING, streams.streams.end_requests()).await;
         }
         self.serving.close_all(&CloseReason::ServerShutdown).await;
@@ -132,7 +132,7 @@ impl Broker {
     }
 }
 
-/// Answers signals of a lame duck, until one ends it. SIGTERM does not: launchers send it right behind SIGUSR2.
+/// Handles signals during lame duck mode, until SIGINT. SIGTERM is ignored, because launchers send it right after SIGUSR2.
 async fn interrupted(signals: &mut Signals, log: &LogHandle) {
     loop {
         match signals.next().await {

@@ -1,4 +1,4 @@
-//! `mainstem user`: adds, changes and removes users of a users file.
+//! `mainstem user`: adds, changes and removes users in a users file.
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -65,10 +65,10 @@ fn word(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// The file can not be written, or there is no such user.
+/// The file cannot be written, or there is no such user.
 pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
     let Some(file) = file else {
         let why = "specify the users file with --file or MAINSTEM_AUTH_USERS_FILE";
@@ -103,7 +103,7 @@ pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Why a file stays as it is.
+/// The reason why an edit left the file unchanged.
 #[derive(Debug)]
 enum Refused {
     Io(io::Error),
@@ -128,7 +128,7 @@ impl Refused {
     }
 }
 
-/// Asks whoever sits there twice; a program writes it to standard input.
+/// Prompts for the password twice on a terminal, and otherwise reads it from standard input.
 fn password(name: &str) -> Result<String, Failure> {
     let failure = |error| Failure::new(Exit::IoError, format!("cannot read the password: {error}"));
     let wrong = |why: &str| Err(Failure::new(Exit::Usage, why));
@@ -141,7 +141,7 @@ fn password(name: &str) -> Result<String, Failure> {
         text
     } else {
         let mut bytes = Vec::new();
-        // Room for UTF-16, a byte order mark and a line ending.
+        // The limit allows for UTF-16, a byte order mark and a line ending.
         let mut input = io::stdin().lock().take(2 * (MAX_PASSWORD_BYTES as u64 + 4));
         input.read_to_end(&mut bytes).map_err(failure)?;
         mainstem_text::text::decode(&bytes).map_err(failure)?
@@ -155,7 +155,7 @@ fn password(name: &str) -> Result<String, Failure> {
     }
 }
 
-/// The text with this line in the place of the user's own, or at the end. What it leaves open stays as it was.
+/// Returns `text` with the user's line replaced by `new`, or `new` appended. An account or role that `new` omits is kept.
 fn set(text: &str, new: Line<'_>) -> String {
     let mut whole = String::with_capacity(text.len() + 200);
     let name = new.name;
@@ -178,7 +178,7 @@ fn set(text: &str, new: Line<'_>) -> String {
     whole
 }
 
-/// The text without the user; `None`: there is none.
+/// Returns `text` without the user's line; `None` if there is no such user.
 fn without(text: &str, name: &str) -> Option<String> {
     let is_other = |line: &&str| name_of(line) != Some(name);
     let rest: Vec<&str> = text.lines().filter(is_other).collect();
@@ -207,7 +207,7 @@ mod tests {
         );
         assert_eq!(set(text, line("c", None)), format!("{text}\nc new\n"));
         assert_eq!(set("", line("c", None)), "c new\n");
-        // A line with a mistake is mended.
+        // A malformed line is replaced too.
         assert_eq!(set("c", line("c", None)), "c new\n");
     }
 

@@ -1,4 +1,4 @@
-//! Changing a file that others read: they find all of the old one or all of the new one.
+//! Atomic edits of the users file: readers see either the complete old file or the complete new one.
 
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Write as _};
@@ -7,19 +7,19 @@ use std::path::Path;
 
 use rustix::fs::{FlockOperation, flock};
 
-/// Of a file that is new: it has secrets.
+/// Mode of a newly created file, which contains secrets.
 const MODE: u32 = 0o600;
 
-/// Replaces what the file says, by what `change` makes of it. Whoever does the same at the same time has its turn before or after.
-/// The file keeps its owner and mode; one that is not there is empty, and made.
+/// Replaces the file's contents with the result of `change`. Concurrent edits are serialized. The file keeps its owner and mode;
+/// a missing file counts as empty, and is created.
 ///
 /// # Errors
-/// It can not be read or written, or `change` has failed.
+/// The file cannot be read or written, or `change` fails.
 pub fn edit<E: From<io::Error>>(
     path: &Path,
     change: impl FnOnce(String) -> Result<String, E>,
 ) -> Result<(), E> {
-    // The file itself, where the path is a link.
+    // Resolve symlinks, so that the target is replaced and not the link.
     let path = match path.canonicalize() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => path.to_owned(),
         path => path?,
@@ -29,7 +29,7 @@ pub fn edit<E: From<io::Error>>(
         _ => Path::new("."),
     };
     let folder = File::open(folder)?;
-    // Until the folder is closed; the file itself is another one after each change.
+    // Lock the directory, because each edit replaces the file's inode. Closing the directory releases the lock.
     flock(&folder, FlockOperation::LockExclusive).map_err(io::Error::from)?;
     let old = match mainstem_config::users::file::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -40,7 +40,7 @@ pub fn edit<E: From<io::Error>>(
     let mut temporary = path.clone().into_os_string();
     temporary.push(".new");
     let temporary = Path::new(&temporary);
-    // What a crash has left behind may have another owner.
+    // Remove any leftover from a crash, which may have a different owner.
     let _ = fs::remove_file(temporary);
     let written =
         write(temporary, text.as_bytes(), metadata.as_ref()).and_then(|()| fs::rename(temporary, &path));
@@ -52,7 +52,7 @@ pub fn edit<E: From<io::Error>>(
     Ok(())
 }
 
-/// Makes a file with the owner and the mode of the one that it is to replace.
+/// Creates a file with the owner and mode of the file that it will replace.
 fn write(path: &Path, bytes: &[u8], old: Option<&Metadata>) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)

@@ -74,7 +74,8 @@ pub fn run(args: &ImportArgs, file: &Path) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Appends the users. It replaces those of an earlier import, but no others.
+/// Appends the imported users. Users from an earlier import are replaced; any other existing user with the same name is an
+/// error.
 fn merge(text: &str, import: &Import<'_>) -> io::Result<String> {
     let mut merged = String::new();
     for (index, text) in text.lines().enumerate() {

@@ -1,4 +1,4 @@
-//! What a million bindings cost on one node: `cargo run --release -p mainstem-exchanges --example million`.
+//! Measures the cost of a million bindings on one node: `cargo run --release -p mainstem-topology --example million`.
 #![allow(clippy::unwrap_used, reason = "a measurement that can not go on may panic")]
 
 #[allow(dead_code)]
@@ -14,9 +14,9 @@ use mainstem_storage::{Options, Storage};
 use crate::node::{Node, bind, route, unbind};
 
 const BINDINGS: usize = 1_000_000;
-/// Those who bind at once.
+/// Clients that bind concurrently.
 const CLIENTS: usize = 1_000;
-/// Of what is measured one by one.
+/// Iterations of each routing measurement.
 const ROUNDS: usize = 100_000;
 
 /// Half of the bindings have plain keys, and half are patterns.
@@ -43,7 +43,7 @@ async fn bind_some(topology: Arc<Topology>, first: usize) {
     }
 }
 
-/// What one who binds and unbinds waits each time.
+/// The average latency of one bind or unbind.
 async fn one_more(topology: &Topology) -> Duration {
     let began = Instant::now();
     for _ in 0..100 {

@@ -1,5 +1,5 @@
-//! Changing exchanges and bindings. A row is written under the condition that nobody wrote it before, so what is asked for twice, or
-//! again because nobody knew what came of it, takes effect once.
+//! Creates and deletes exchanges and bindings. Rows are written by compare-and-set, so a duplicate request, or a retry after an
+//! unknown outcome, takes effect only once.
 
 use std::time::Duration;
 
@@ -17,36 +17,35 @@ use crate::row::{self, BindingRow, Place, Row, To};
 use crate::rows::TABLE;
 use crate::topology::{CHANGES, Topology};
 
-/// Of names and of binding keys: what fits into a frame of AMQP.
+/// Limit for names and binding keys: an AMQP short string.
 const MAX_NAME_BYTES: usize = 255;
 const MAX_ARGUMENTS_BYTES: usize = 16 << 10;
-/// Of all consistent-hash bindings of an account. A unit takes about 10 KiB.
+/// Limit for the total weight of an account's consistent-hash bindings. Each unit takes about 10 KiB.
 const MAX_HASH_WEIGHT: usize = 20_000;
-/// Rows that are removed together.
+/// Maximum bindings removed by one row.
 const REMOVED_TOGETHER: usize = 4_096;
 
-/// How long a change is tried while nobody leads the stream, or others change the same.
+/// How long a change is retried without a leader or under contention.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What is to be done, as far as is known.
+/// The write that a change needs, according to the local catalog.
 enum Step {
-    /// Nothing: it is so since this row.
+    /// No write is needed: the change has been in effect since this sequence.
     None(u64),
     Write(Vec<u8>, Owners),
-    /// The same, if nothing else was written since.
+    /// Writes the row only if nothing else was written to the stream since the decision.
     WriteAlone(Vec<u8>),
 }
 
 type Decision = Result<Step, Refusal>;
 
-/// Each returns when what it did is safe on a majority, and every node that routes does so by it.
+/// Each method returns once its change is committed, and every node that is routing has applied it.
 impl Topology {
-    /// Declares an exchange. One that is there already is what was asked for, if it is the same. `user` becomes an owner of its
-    /// alternate exchange.
+    /// Declares an exchange. Redeclaring an equivalent one succeeds. `user` becomes an owner of its alternate exchange.
     ///
     /// # Errors
-    /// [`Refusal::Differs`], [`Refusal::Reserved`], [`Refusal::Kind`], [`Refusal::TooLong`], [`Refusal::TooMany`],
+    /// [`Refusal::Inequivalent`], [`Refusal::Reserved`], [`Refusal::Kind`], [`Refusal::TooLong`], [`Refusal::TooMany`],
     /// [`Refusal::Failed`]
     pub async fn declare(&self, name: &str, exchange: &Exchange, user: Option<&str>) -> Result<(), Refusal> {
         check_name("the exchange name", name.as_bytes())?;
@@ -80,11 +79,10 @@ impl Topology {
         .await
     }
 
-    /// Deletes an exchange with its bindings, if there is one.
+    /// Deletes an exchange and its bindings. Succeeds if it does not exist.
     ///
     /// # Errors
-    /// [`Refusal::InUse`]: something is bound to it, and it was to be deleted only otherwise. [`Refusal::Reserved`],
-    /// [`Refusal::Failed`]
+    /// [`Refusal::InUse`] if `if_unused` is set and it has bindings; [`Refusal::Reserved`], [`Refusal::Failed`]
     pub async fn delete(&self, name: &str, if_unused: bool) -> Result<(), Refusal> {
         if is_reserved(name) {
             return Err(Refusal::Reserved(name.into()));
@@ -102,12 +100,12 @@ impl Topology {
         .await
     }
 
-    /// Binds a queue or an exchange to `source`. The same binding may be there already. Whether there is such a queue is for the caller
-    /// to know. `user` becomes an owner of the binding.
+    /// Binds a queue or an exchange to `source`. Succeeds if the binding exists. The caller checks that the queue exists. `user`
+    /// becomes an owner of the binding.
     ///
     /// # Errors
     /// [`Refusal::NoExchange`], [`Refusal::Binding`], [`Refusal::Reserved`], [`Refusal::TooLong`], [`Refusal::TooMany`],
-    /// [`Refusal::Arguments`], [`Refusal::Clash`], [`Refusal::Failed`]
+    /// [`Refusal::Arguments`], [`Refusal::HashCollision`], [`Refusal::Failed`]
     pub async fn bind(
         &self,
         source: &str,
@@ -150,7 +148,7 @@ impl Topology {
         .await
     }
 
-    /// Removes a binding, if there is one, and with its last one an exchange that is to go then.
+    /// Removes a binding if it exists, and its source if that is an auto-delete exchange with no other binding.
     ///
     /// # Errors
     /// [`Refusal::Reserved`], [`Refusal::TooLong`], [`Refusal::Arguments`], [`Refusal::Failed`]
@@ -169,7 +167,7 @@ impl Topology {
         .await
     }
 
-    /// Removes all bindings of a queue, which was deleted, and exchanges that are to go with their last one.
+    /// Removes all bindings of a deleted queue, and the auto-delete exchanges that this leaves without bindings.
     ///
     /// # Errors
     /// [`Refusal::Failed`]
@@ -187,7 +185,7 @@ impl Topology {
         }
     }
 
-    /// Removes these bindings. Mostly nothing follows from that, and then others may change something meanwhile.
+    /// Removes the bindings that `find` selects. Other changes may run concurrently, unless an exchange is auto-deleted too.
     async fn remove(&self, find: impl Fn(&Catalog) -> Option<Vec<Place>>) -> Result<(), Refusal> {
         let decide = |catalog: &Catalog| match find(catalog) {
             Some(places) => Ok(removal(catalog, places, false)),
@@ -199,7 +197,7 @@ impl Topology {
 
     async fn change(&self, places: u32, decide: impl Fn(&Catalog) -> Decision) -> Result<(), Refusal> {
         let seq = {
-            // It is never closed.
+            // The semaphore is never closed.
             let _places = self.changes.acquire_many(places).await;
             self.write(decide).await?
         };
@@ -207,11 +205,11 @@ impl Topology {
         Ok(())
     }
 
-    /// Returns the sequence since which it is so.
+    /// Returns the sequence from which the change is in effect.
     async fn write(&self, decide: impl Fn(&Catalog) -> Decision) -> Result<u64, Refusal> {
         let until = Instant::now() + PATIENCE;
         let mut last_of_subject = 0;
-        // Why it has not worked so far. What may still take effect stays unknown.
+        // The error to report on timeout. Once an outcome is unknown, it stays unknown.
         let mut failed = Error::NotAvailable;
         loop {
             if tokio::time::timeout_at(until, self.refreshed()).await.is_err() {
@@ -232,7 +230,7 @@ impl Topology {
             match table.compare_and_set(&key, &headers, &row, expected).await {
                 Ok(seq) => return Ok(seq),
                 Err(Error::WrongLastSequence { last }) => {
-                    // Somebody else was there first: it is decided anew when that is known here.
+                    // A concurrent write won. Decide again once this node has applied it.
                     if let Expected::Row(_) = expected {
                         last_of_subject = last;
                     }
@@ -252,7 +250,8 @@ impl Topology {
     }
 }
 
-/// What removes these rows. Where more follows from that, it is right as long as nobody adds a binding.
+/// The step that removes these rows. An auto-delete is valid only if no binding is added concurrently, so it needs an exclusive
+/// write.
 fn removal(catalog: &Catalog, places: Vec<Place>, is_alone: bool) -> Step {
     let count = places.len();
     let all = catalog.with_what_follows(places);
@@ -264,12 +263,12 @@ fn removal(catalog: &Catalog, places: Vec<Place>, is_alone: bool) -> Step {
     }
 }
 
-/// A binding as a client wants it.
+/// A binding as requested by a client.
 struct Wanted<'a> {
     source: &'a str,
     destination: Destination<'a>,
     key: &'a [u8],
-    /// In the order of their names: so that it does not matter.
+    /// Sorted by name, so that their order does not affect the binding's identity.
     arguments: Vec<u8>,
 }
 
@@ -303,7 +302,7 @@ impl<'a> Wanted<'a> {
         })
     }
 
-    /// The exchange, and the row of the binding.
+    /// Returns the source exchange and the binding's encoded row.
     fn row<'c>(&self, catalog: &'c Catalog) -> Result<(&'c Known, Vec<u8>), Refusal> {
         let find = |name: &str| {
             let known = catalog.exchange(name);

@@ -1,4 +1,4 @@
-//! What clients say of exchanges and bindings.
+//! Public types for exchanges and bindings.
 
 use std::sync::Arc;
 
@@ -10,39 +10,39 @@ use crate::Refusal;
 /// An exchange as it was declared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exchange {
-    /// As `direct`.
+    /// The exchange type, such as `direct`.
     pub kind: Box<str>,
     pub durable: bool,
-    /// It goes with its last binding.
+    /// The exchange is deleted when its last binding is removed.
     pub auto_delete: bool,
     /// Clients may not publish to it.
     pub internal: bool,
-    /// As [`Table::as_bytes`] gives them.
+    /// An encoded AMQP table, from [`Table::as_bytes`].
     pub arguments: Box<[u8]>,
 }
 
-/// What an exchange sends messages to, by its name.
+/// The destination of a binding, by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Destination<'a> {
-    /// The caller knows whether it exists.
+    /// The caller checks that the queue exists.
     Queue(&'a str),
     Exchange(&'a str),
 }
 
-/// A binding, as it is listed.
+/// A binding in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
-    /// The exchange.
+    /// The source exchange.
     pub source: Arc<str>,
-    /// The queue or the exchange that it leads to.
+    /// The destination queue or exchange.
     pub destination: Box<str>,
     pub leads_to_exchange: bool,
     pub key: Box<[u8]>,
-    /// As [`Table::as_bytes`] gives them.
+    /// An encoded AMQP table, from [`Table::as_bytes`].
     pub arguments: Box<[u8]>,
 }
 
-/// Exchanges that are there in each account, and their types. Their numbers are 1, 2, and so on.
+/// Names and types of the exchanges that every account has. They are numbered from 1.
 pub(crate) const PREDECLARED: [(&str, &str); 5] = [
     ("amq.direct", "direct"),
     ("amq.fanout", "fanout"),
@@ -51,15 +51,15 @@ pub(crate) const PREDECLARED: [(&str, &str); 5] = [
     ("amq.match", "headers"),
 ];
 
-/// Numbers from here on are those of others.
+/// Numbers from here on belong to declared exchanges.
 const FIRST_NUMBER: u64 = 16;
 
-/// The number of the exchange whose row has this sequence: no other one ever has it.
+/// The number of the exchange declared by the row at `seq`. It is never reused.
 pub(crate) fn number_of(seq: u64) -> u64 {
     seq.saturating_add(FIRST_NUMBER)
 }
 
-/// The sequence of the row; `None`: the exchange has none.
+/// The sequence of an exchange's row; `None` for a predeclared exchange.
 pub(crate) fn seq_of(number: u64) -> Option<u64> {
     number.checked_sub(FIRST_NUMBER)
 }
@@ -80,12 +80,11 @@ impl Exchange {
         }
     }
 
-    /// What it was declared with.
     pub fn arguments(&self) -> Table<'_> {
         Table::new(&self.arguments).unwrap_or_default()
     }
 
-    /// Who gets what it has no binding for.
+    /// The alternate exchange, which gets the messages that match no binding.
     pub fn alternate(&self) -> Option<&str> {
         match self.arguments().get("alternate-exchange") {
             Some(wire_amqp::Value::Text(name)) => std::str::from_utf8(name).ok(),
@@ -93,7 +92,7 @@ impl Exchange {
         }
     }
 
-    /// The type by which it sends messages that have waited, if they may.
+    /// The underlying routing type, if this is a delayed-message exchange.
     pub fn delayed_kind(&self) -> Option<&str> {
         match self.arguments().get("x-delayed-type") {
             Some(wire_amqp::Value::Text(kind)) if &*self.kind == DELAYED => std::str::from_utf8(kind).ok(),
@@ -105,7 +104,7 @@ impl Exchange {
         Kind::parse(&self.kind, &self.arguments())
     }
 
-    /// What is not the same, as far as it matters: clients may declare again what is there.
+    /// Checks that a redeclaration is equivalent in all settings that have an effect.
     pub(crate) fn check_same(&self, name: &str, wanted: &Self) -> Result<(), Refusal> {
         let differences = [
             ("type", self.kind != wanted.kind),

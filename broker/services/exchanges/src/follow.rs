@@ -1,4 +1,4 @@
-//! Following an account's stream: this node routes by each row as it comes, for as long as the stream's leader says how far that is.
+//! Follows an account's stream: applies each row as it arrives, and renews the routing lease with the stream's leader.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,20 +17,19 @@ use crate::sweep::HELD_NS;
 use crate::topology::Topology;
 use crate::view::Writer;
 
-/// Minimum time between two questions to the leader.
+/// Minimum interval between lease requests to the leader.
 const QUESTIONS: Duration = Duration::from_secs(1);
-/// Leaves time to ask the successor of a hanging leader before the lease ends.
+/// Leaves time to reach a hung leader's successor before the lease expires.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Until what did not work is tried again.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// An answer of the leader, and when it was asked.
+/// The leader's response to a lease request, and when the request was sent.
 struct Answer {
     asked: Instant,
     height: Height,
 }
 
-/// Follows the stream for as long as there is a topology.
+/// Follows the stream until the topology is dropped.
 pub(crate) async fn run(topology: Weak<Topology>) {
     loop {
         let Some(strong) = topology.upgrade() else { return };
@@ -45,7 +44,7 @@ pub(crate) async fn run(topology: Weak<Topology>) {
     }
 }
 
-/// Forgets all that was known. Whoever routes waits until it is known again.
+/// Clears the catalog and view for a full reload. Routing waits until that completes.
 async fn begin(topology: &Topology) -> Result<Answer, Error> {
     topology.hub.stream(&topology.account).await?;
     let answer = ask(topology).await?;
@@ -79,13 +78,13 @@ async fn ask_after(topology: Weak<Topology>, pause: Duration) -> Result<Answer, 
     }
 }
 
-/// Returns why all has to be read anew.
+/// Applies rows until a full reload is needed, and returns the reason.
 async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
     let (stream, mut whole_ns) = (first.height.stream, first.height.now_ns);
     let mut awaited = Some(first);
     let mut asking = Box::pin(ask_after(Weak::clone(weak), QUESTIONS));
     let mut next = 0;
-    // Rows were removed before this node had read them.
+    // Set if rows were removed before this node read them.
     let mut has_gap = false;
     loop {
         let Some(topology) = weak.upgrade() else {
@@ -101,7 +100,7 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
             }
         };
         drop(topology);
-        // The next rows are read while these are taken over.
+        // Read the next page while applying this one.
         let mut reading = JoinSet::new();
         reading.spawn(next_page(rows));
         loop {
@@ -118,7 +117,7 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
                         }
                     }
                     Ok(Err(Error::StreamNotFound)) => return Error::StreamNotFound,
-                    // The stream has left this replica, or nobody leads.
+                    // The stream has moved off this replica, or has no leader.
                     Ok(Err(_)) | Err(_) => break,
                 },
                 answer = &mut asking => {
@@ -133,7 +132,7 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
             let Some(answer) = awaited.take_if(|answer| answer.height.last_seq < next) else {
                 continue;
             };
-            // Rows that remove others are removed in the end, and may have been missed.
+            // Tombstones are eventually swept, so after a long gap one may have been missed.
             let is_whole =
                 !std::mem::take(&mut has_gap) || answer.height.now_ns.saturating_sub(whole_ns) < HELD_NS;
             if answer.height.stream != stream || !is_whole {
@@ -159,7 +158,7 @@ async fn next_page(mut watch: Watch) -> Result<(Watch, Vec<StoredMessage>), Erro
     Ok((watch, rows))
 }
 
-/// Routes by these rows from now on.
+/// Applies rows to the catalog and the view.
 async fn take(topology: &Arc<Topology>, rows: &[StoredMessage], last_seq: u64) {
     let mut writer = topology.writer.lock().await;
     let mut changes = Vec::new();

@@ -1,4 +1,4 @@
-//! What all topologies of a node share: the way to their streams, and to other nodes.
+//! State shared by all topologies of a node: access to their streams, and requests to other nodes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,14 +16,14 @@ use crate::owners::Authorizer;
 use crate::question::Question;
 use crate::row::PREFIX;
 
-/// The stream of each account.
+/// The name of each account's topology stream.
 pub const STREAM: &str = reserved::EXCHANGES;
 
-/// How much an account may have.
+/// Per-account limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub exchanges: usize,
-    /// A million takes about half a gigabyte of memory on each node.
+    /// A million bindings take about half a gigabyte of memory on each node.
     pub bindings: usize,
 }
 
@@ -45,10 +45,10 @@ pub(crate) struct Hub {
     max_bindings: AtomicUsize,
 }
 
-/// How far a stream was when its leader was asked.
+/// The end of a topology stream, as reported by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Height {
-    /// The stream's id: another one may have the name by now.
+    /// The stream's ID, which detects a stream recreated under the same name.
     pub(crate) stream: u64,
     pub(crate) last_seq: u64,
     /// The leader's clock.
@@ -80,7 +80,7 @@ impl Hub {
         self.max_bindings.store(limits.bindings, Ordering::Relaxed);
     }
 
-    /// The account's stream, which is made if there is none.
+    /// Finds or creates the account's stream.
     pub(crate) async fn stream(&self, account: &str) -> Result<StreamRef, Error> {
         let config = StreamConfig {
             name: STREAM.into(),
@@ -91,13 +91,13 @@ impl Hub {
             ..StreamConfig::default()
         };
         match self.streams.provide(account, &config).await {
-            // What a disabled account has stored stays readable.
+            // A disabled account's existing stream stays readable.
             Err(Error::AccountDisabled) => self.streams.find(account, STREAM).or(Err(Error::AccountDisabled)),
             provided => provided,
         }
     }
 
-    /// How far the stream is, as its leader says. This node may route by that for a while.
+    /// Requests the stream's position from its leader, which grants this node a lease.
     pub(crate) async fn height(&self, account: &str) -> Result<Height, Error> {
         let node = self.streams.node_id();
         let stream = self.streams.look_up(account, STREAM).await?;
@@ -108,7 +108,7 @@ impl Hub {
         Height::decode(&answer).map_err(|_| Error::NotAvailable)
     }
 
-    /// The same for another node, where this one leads.
+    /// On the leader: returns the stream's position and records a lease for `node`.
     pub(crate) async fn height_for(&self, account: &str, node: u64) -> Result<Height, Error> {
         let stream = self.streams.find(account, STREAM)?;
         let lead = self.streams.lead_of(&stream);
@@ -127,7 +127,7 @@ impl Hub {
         }
     }
 
-    /// For how long a node may still route without having asked again, as the leader says.
+    /// Requests the remaining time of `node`'s lease from the leader.
     pub(crate) async fn left(&self, account: &str, node: u64) -> Result<Duration, Error> {
         let stream = self.streams.find(account, STREAM)?;
         if self.streams.place_of(&stream) == Place::Here {
@@ -144,7 +144,7 @@ impl Hub {
         Ok(self.granted.left(account, lead, node))
     }
 
-    /// Asks the node that leads the account's stream.
+    /// Sends a request to the leader of the account's stream.
     pub(crate) async fn ask_leader(&self, account: &str, question: Question) -> Result<Bytes, Error> {
         let stream = self.streams.find(account, STREAM)?;
         let answer = self.streams.ask_leader(&stream, question.encode(account)).await?;

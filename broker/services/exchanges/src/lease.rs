@@ -1,7 +1,8 @@
-//! How long a node may route by what it knows: it asks whoever leads the stream, every second while it routes, and
-//! without an answer it stops in time. An idle node lets its lease expire.
-//! The leader remembers whom it answered. So who changes something knows how long a node that can not be reached may route by what was
-//! there before.
+//! The lease that allows a node to route by its copy of the topology. While routing, a node renews it with the stream's leader
+//! every second, and stops routing if it expires. An idle node lets it expire.
+//!
+//! The leader records the leases that it grants, so a change knows how long an unreachable node may still route by the old
+//! topology.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,20 +13,21 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// What an answer is good for, from the question on.
+/// Lease duration, counted from when it was requested.
 pub(crate) const LEASE: Duration = Duration::from_secs(5);
-/// After this nobody routes by an older answer: a leader that others have replaced may not know that for a second.
+/// The time after which a granted lease has certainly expired. It adds a margin because a deposed leader may keep granting
+/// leases for a second.
 pub(crate) const ENDED: Duration = Duration::from_millis(6_500);
 
 const NEVER: u64 = 0;
 const FOR_EVER: u64 = u64::MAX;
 
-/// What this node may do itself.
+/// This node's lease.
 pub(crate) struct Lease {
     began: Instant,
-    /// Milliseconds since then.
+    /// Expiry in milliseconds since `epoch`.
     until_ms: AtomicU64,
-    /// Set if it was used since the last renewal.
+    /// Set if the lease was used since the last renewal.
     is_wanted: AtomicBool,
     wanted: watch::Sender<()>,
 }
@@ -42,12 +44,12 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// Also has the lease renewed.
+    /// Also requests a renewal.
     pub(crate) fn is_valid(&self) -> bool {
         self.lasts(Duration::ZERO)
     }
 
-    /// Whether it remains valid for `margin`. Also has it renewed.
+    /// Whether the lease remains valid for at least `margin`. Also requests a renewal.
     pub(crate) fn lasts(&self, margin: Duration) -> bool {
         let until_ms = self.until_ms.load(Ordering::Acquire);
         if until_ms == FOR_EVER {
@@ -57,7 +59,7 @@ impl Lease {
         (self.began.elapsed() + margin).as_millis() < u128::from(until_ms)
     }
 
-    /// Whether it was granted since the rows were last reloaded.
+    /// Whether the lease was granted since the last full reload.
     pub(crate) fn was_granted(&self) -> bool {
         self.until_ms.load(Ordering::Acquire) != NEVER
     }
@@ -74,13 +76,13 @@ impl Lease {
         (!self.is_wanted.swap(false, Ordering::AcqRel)).then_some(wanted)
     }
 
-    /// The leader was asked at this time, and all that it knew then is known here.
+    /// Extends the lease from the time of its request. The caller has applied all rows that the leader had then.
     pub(crate) fn extend(&self, asked: Instant) {
         let until = asked + LEASE - self.began;
         self.until_ms.store(until.as_millis() as u64, Ordering::Release);
     }
 
-    /// There are no other nodes.
+    /// Makes the lease permanent, for a standalone node.
     pub(crate) fn extend_for_ever(&self) {
         self.until_ms.store(FOR_EVER, Ordering::Release);
     }
@@ -90,13 +92,14 @@ impl Lease {
     }
 }
 
-/// Whom this node answered as the leader of streams, by their accounts.
+/// The leases that this node granted as a stream's leader, by account.
 #[derive(Default)]
 pub(crate) struct Granted(Mutex<HashMap<Box<str>, OfStream>>);
 
 struct OfStream {
     lead: Lead,
-    /// When it was first asked in this time. Nobody here knows whom others answered before.
+    /// The first request in this leadership term. Leases from earlier leaders are unknown, so they are assumed to date from
+    /// then.
     since: Instant,
     nodes: HashMap<u64, Instant>,
 }
@@ -113,7 +116,7 @@ impl Granted {
             .insert(node, Instant::now());
     }
 
-    /// How long a node may still route without having asked again.
+    /// The remaining time of a node's lease.
     pub(crate) fn left(&self, account: &str, lead: Lead, node: u64) -> Duration {
         let mut all = self.all();
         let of_stream = of_stream(&mut all, account, lead);

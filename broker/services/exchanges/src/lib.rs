@@ -1,28 +1,29 @@
-//! Exchanges and bindings of each account (a virtual host, to AMQP), which all nodes know.
+//! Each account's exchanges and bindings (an AMQP virtual host), replicated to all nodes.
 //!
-//! Owns where they are kept, how a node follows them, and by what it routes. It must never know about connections, permissions or
-//! frames, nor what a queue is: queues are names. Which binding fits which message is `mainstem-exchanges`' business.
+//! Owns their storage, each node's in-memory copy and routing by that copy. It must not know about connections, permissions or
+//! frames, and sees queues only as names. `mainstem-exchanges` matches messages against bindings.
 //!
-//! Bindings and alternate exchanges record their [`Owners`]. Those that the [`Authorizer`] rejects are listed, but route nothing.
+//! Bindings and alternate exchanges record their [`Owners`]. Those that the [`Authorizer`] rejects are listed, but route
+//! nothing.
 //!
-//! Each exchange and each binding is a message of the account's stream `$EXCHANGES` ([`row`]). A node reads it whole once, when it
-//! learns of the stream, and then [follows](follow) it; messages are routed in memory ([`view`]).
+//! Each exchange and each binding is a message in the account's `$EXCHANGES` stream ([`row`]). A node reads the whole stream
+//! once, when it learns of it, and then [follows](follow) it. Messages are routed in memory ([`view`]).
 //!
-//! **What was answered holds on all nodes.** A [change](change) returns when its row is safe on a majority, and when each other node
-//! has said that it routes by it. A node that can not be reached stops routing by itself ([`lease`]): whoever changes something waits
-//! for that, 6.5 s at most, and not at all where it has stopped already.
+//! **A confirmed change applies on all nodes.** A [change](change) returns once its row is committed and every other node has
+//! confirmed that it routes by it. An unreachable node stops routing when its [`lease`] expires. A change waits for that, for at
+//! most 6.5 s, and not at all if the lease has already expired.
 //!
-//! | what | bound | at the bound |
+//! | Resource | Limit | At the limit |
 //! |---|---|---|
-//! | exchanges, bindings of an account | [`Limits`] | [`Refusal::TooMany`]; changes that are on their way at once may go beyond |
-//! | names, binding keys; arguments | 255 bytes; 16 KiB | [`Refusal::TooLong`] |
-//! | changes of an account that are on their way on a node | 1,024 | the others wait |
-//! | a node that does not hear of the stream's leader | 5 s | [`Refusal::Stale`] |
-//! | a change while nobody leads the stream | 10 s | [`Refusal::Failed`] |
+//! | Exchanges and bindings per account | [`Limits`] | [`Refusal::TooMany`]; concurrent changes may exceed it |
+//! | Names and binding keys; arguments | 255 bytes; 16 KiB | [`Refusal::TooLong`] |
+//! | Changes in flight per account and node | 1,024 | Further changes wait |
+//! | Time without contact to the stream's leader | 5 s | [`Refusal::Stale`] |
+//! | Wait of a change for a leader | 10 s | [`Refusal::Failed`] |
 //!
-//! A million bindings on two cores, by `cargo run --release -p mainstem-exchanges --example million`: a message to `amq.direct` is
-//! routed in 0.4 µs, one to `amq.topic` in 0.6 µs. A thousand clients bind 26,000 a second. They take half a gigabyte, and a node that
-//! starts reads them in 20 s.
+//! With a million bindings on two cores (`cargo run --release -p mainstem-topology --example million`), routing takes 0.4 µs for
+//! `amq.direct` and 0.6 µs for `amq.topic`. A thousand clients create 26,000 bindings per second. The bindings use half a
+//! gigabyte, and a starting node loads them in 20 s.
 
 mod catalog;
 mod change;
@@ -67,10 +68,10 @@ pub use crate::topology::Topology;
 use crate::hub::Hub;
 use crate::question::Question;
 
-/// How long it may take until an account's exchanges are known, when they are asked for first.
+/// Timeout for the first load of an account's topology.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The topologies of a node. There is one of this for each start of streams.
+/// A node's topologies, one per account. Recreated on each start of the stream service.
 pub struct Topologies {
     hub: Arc<Hub>,
     runtime: Handle,
@@ -78,7 +79,7 @@ pub struct Topologies {
 }
 
 impl Topologies {
-    /// Tasks are run by `runtime`, for as long as this lives.
+    /// Background tasks run on `runtime` until this is dropped.
     pub fn new(streams: Arc<Streams>, runtime: Handle) -> Arc<Self> {
         Arc::new(Self {
             hub: Arc::new(Hub::new(streams)),
@@ -92,7 +93,7 @@ impl Topologies {
         self.hub.authorizer.get_or_init(|| authorizer);
     }
 
-    /// Asks the authorizer again about all links that have owners. This node routes by the answers when it returns.
+    /// Re-checks all links that have owners. On return, this node routes by the results.
     pub async fn reauthorize(&self) {
         for topology in self.loaded() {
             topology.reauthorize().await;
@@ -112,16 +113,15 @@ impl Topologies {
         known.values().cloned().collect()
     }
 
-    /// Accounts may have so much from now on. What they have stays.
+    /// Sets the per-account limits. Existing exchanges and bindings are not affected.
     pub fn set_limits(&self, limits: Limits) {
         self.hub.set_limits(limits);
     }
 
-    /// The exchanges and bindings of an account. They are read when they are asked for first, and followed from then on: whoever routes
-    /// by them keeps this.
+    /// Returns an account's topology, loading it on first use. It then stays up to date, so callers can keep it.
     ///
     /// # Errors
-    /// [`Error::NotAvailable`]: nobody leads their stream.
+    /// [`Error::NotAvailable`]: the account's stream has no leader.
     pub async fn of(&self, account: &str) -> Result<Arc<Topology>, Error> {
         if !self.hub.streams.is_enabled(account) {
             // Fails at once if there is nothing to follow.
@@ -138,7 +138,7 @@ impl Topologies {
         self.hub.observer.get_or_init(|| observer);
     }
 
-    /// Like [`of`](Self::of), but does not wait until they are read.
+    /// Like [`load`](Self::load), but does not wait for loading to finish.
     pub fn follow(&self, account: &str) -> Arc<Topology> {
         let mut known = self.known.lock();
         if let Some(topology) = known.get(account) {
@@ -156,7 +156,7 @@ impl Topologies {
         known.get(account).cloned()
     }
 
-    /// Answers the topologies of another node; `None`: they have to ask elsewhere.
+    /// Handles a topology request from another node. `None` makes the sender retry elsewhere.
     pub async fn answer(self: Arc<Self>, question: Bytes) -> Option<Bytes> {
         let Ok((account, question)) = Question::decode(&question) else {
             tracing::warn!("cannot decode a topology request from another node");
@@ -170,7 +170,7 @@ impl Topologies {
                 Some(Bytes::new())
             }
             Question::Confirm { node } => {
-                // Whoever leads the stream looks after it.
+                // The stream's leader must follow it, because it runs the sweeper.
                 self.follow(account);
                 let height = self.hub.height_for(account, node).await;
                 height.ok().map(hub::Height::encode)

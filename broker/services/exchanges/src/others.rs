@@ -1,4 +1,4 @@
-//! Waiting for other nodes.
+//! Waits for a change to take effect on the other nodes.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::lease::ENDED;
 use crate::question::Question;
 use crate::topology::Topology;
 
-/// How long a node may take to answer until its lease is looked at, and time between two looks.
+/// Timeout for a node's response before its lease is checked, and the interval between checks.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns when all other nodes route by the rows up to this one, or by none: those that can not be reached do so in time.
+/// Waits until every other node has applied the rows up to `seq` or has lost its lease.
 pub(crate) async fn route(topology: &Topology, seq: u64) {
     if !topology.hub.streams.is_clustered() {
         return;
@@ -21,7 +21,7 @@ pub(crate) async fn route(topology: &Topology, seq: u64) {
     let nodes = topology.hub.streams.nodes();
     let others = nodes.into_keys().filter(|node| *node != own);
     let all = join_all(others.map(|node| routes(topology, node, seq)));
-    // Whoever asked the leader after the row was stored knows it.
+    // After the timeout, any valid lease was granted after the row was stored, and so includes it.
     let _ = tokio::time::timeout(ENDED, all).await;
 }
 
@@ -32,7 +32,7 @@ async fn routes(topology: &Topology, node: u64, seq: u64) {
         let asked = hub.streams.ask_front(node, question);
         match tokio::time::timeout(PAUSE, asked).await {
             Ok(Ok(Some(_))) => return,
-            // It is not there.
+            // The node is unreachable.
             Ok(Ok(None) | Err(Error::NotAvailable)) | Err(_) => {}
             Ok(Err(error)) => tracing::debug!(node, %error, "failed to get another node's topology version"),
         }

@@ -7,12 +7,13 @@ use mainstem_record::headers::{self, Builder};
 
 use crate::Destination;
 
-/// Owners are stored beside a row, not in it: older builds identify a binding by a hash of the whole row.
+/// Owners are stored in a header, not in the row: older builds identify a binding by a hash of the whole row.
 const HEADER: &str = "Owners";
-/// Beyond this, the earliest owner is forgotten.
+/// Beyond this, the earliest owner is dropped.
 const MAX_OWNERS: usize = 16;
 
-/// The users who declared something. It is in force while any of them may declare it, or if there are none.
+/// The users who declared a binding, alternate exchange or queue. It stays active while any of them is permitted to declare it,
+/// or if there are no owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners(Box<str>);
 
@@ -25,7 +26,7 @@ impl Owners {
         Self::decode(&token)
     }
 
-    /// Reads [`as_str`](Self::as_str).
+    /// Parses the form that [`as_str`](Self::as_str) returns.
     pub fn decode(stored: &[u8]) -> Self {
         Self(String::from_utf8_lossy(stored).into())
     }
@@ -63,7 +64,7 @@ impl Owners {
         ))
     }
 
-    /// Logs that something of theirs was suspended or has resumed.
+    /// Logs that `what`, which these users own, was suspended or resumed.
     pub fn log_change(&self, account: &str, what: &dyn fmt::Display, is_suspended: bool) {
         let owners: Vec<String> = self.names().collect();
         match is_suspended {
@@ -105,7 +106,7 @@ impl fmt::Display for Link<'_> {
     }
 }
 
-/// Decides whether a link with owners is in force. Must not block.
+/// Decides whether a link with owners is active. Must not block.
 pub trait Authorizer: Send + Sync + 'static {
     fn permits(&self, account: &str, owners: &Owners, link: Link<'_>) -> bool;
 

@@ -1,23 +1,23 @@
-//! What nodes ask each other about the exchanges and bindings of an account.
+//! Topology requests between nodes, and their encoding.
 
 use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
 
 use crate::row::text;
 
-/// Begins each question: fronts begin theirs otherwise.
+/// First byte of each request, which distinguishes it from those of other services.
 const MARK: u8 = mainstem_streams::Service::Topology as u8;
 const VERSION: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// Answered when nobody routes there without this row any more.
+    /// Completes once the receiving node has applied the row at `seq` or has lost its lease.
     Routes { seq: u64 },
-    /// How far the stream is. `node` routes by the answer for a while.
+    /// Returns the stream's position and grants `node` a lease.
     Confirm { node: u64 },
-    /// For how many milliseconds the node may still route by the last answer that it got.
+    /// Returns the remaining milliseconds of `node`'s lease.
     Left { node: u64 },
-    /// The next rows.
+    /// Reads a page of rows starting at `from`.
     Read { from: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! Why nothing was changed, or why it is not known where a message goes.
+//! Errors of topology changes and routing.
 
 use crate::matching::{BindingError, KindError};
 use mainstem_streams::error::Error;
@@ -7,10 +7,10 @@ use mainstem_streams::error::Error;
 pub enum Refusal {
     #[error("exchange {0:?} not found")]
     NoExchange(Box<str>),
-    /// It is there, and was declared otherwise.
+    /// The exchange exists with different settings.
     #[error("exchange {name:?} already exists with a different value for {what}")]
     Differs { name: Box<str>, what: &'static str },
-    /// It was to be deleted only if nothing is bound to it.
+    /// Deletion with `if_unused` found bindings.
     #[error("exchange {0:?} is in use")]
     InUse(Box<str>),
     #[error("exchange {0:?} cannot be modified: the empty name and the prefix amq. are reserved")]
@@ -21,17 +21,17 @@ pub enum Refusal {
     TooMany { what: &'static str, max: usize },
     #[error("argument name is not valid UTF-8")]
     Arguments,
-    /// Queues are numbers to bindings, by their names: once in about 10^19 two have the same one.
+    /// Bindings identify a queue by a 64-bit hash of its name, so about one pair in 10^19 collides.
     #[error("cannot bind queue {0:?}: its name hash collides with another queue's; use a different name")]
     Clash(Box<str>),
     #[error(transparent)]
     Kind(#[from] KindError),
     #[error(transparent)]
     Binding(#[from] BindingError),
-    /// This node was cut off, and may not know the newest bindings: wait for [`refreshed`](crate::Topology::refreshed).
+    /// This node's lease has expired, so it may lack recent bindings. Wait for [`refreshed`](crate::Topology::refreshed).
     #[error("this node's bindings may be stale")]
     Stale,
-    /// [`Error::OutcomeUnknown`]: nobody knows whether it took effect. To ask for the same again is safe.
+    /// After [`Error::OutcomeUnknown`], the change may or may not have taken effect. Retrying is safe.
     #[error(transparent)]
     Failed(#[from] Error),
 }

@@ -1,11 +1,11 @@
-//! Rows: what the messages of the stream hold, and which subjects they have.
+//! Encoding and subjects of the rows in a topology stream.
 //!
-//! | subject | message |
+//! | Subject | Message |
 //! |---|---|
-//! | `$EXCHANGES.exchange.NAME` | an exchange |
-//! | `$EXCHANGES.binding.NUMBER.DIGEST` | a binding of the exchange with that number |
-//! | `$EXCHANGES.binding.NUMBER.alternate` | new owners of that exchange's alternate (format 4) |
-//! | `$EXCHANGES.removed.SEQUENCE` | rows that count no more, the first of which has that sequence |
+//! | `$EXCHANGES.exchange.NAME` | An exchange |
+//! | `$EXCHANGES.binding.NUMBER.DIGEST` | A binding of the exchange with that number |
+//! | `$EXCHANGES.binding.NUMBER.alternate` | New owners of that exchange's alternate (format 4) |
+//! | `$EXCHANGES.removed.SEQUENCE` | A tombstone that lists removed rows, the first of which has that sequence |
 
 use crate::matching::Target;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -24,13 +24,13 @@ const DURABLE: u8 = 1;
 const AUTO_DELETE: u8 = 1 << 1;
 const INTERNAL: u8 = 1 << 2;
 
-/// What tells bindings apart.
+/// A binding's identity: the first 128 bits of its row's SHA-256.
 pub(crate) type Id = u128;
 
-/// Where the row of an exchange or a binding is.
+/// Identifies the row of an exchange or a binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// The exchange whose binding it is; 0: it is an exchange.
+    /// The number of a binding's source exchange; 0 if the row is itself an exchange.
     pub(crate) source: u64,
     pub(crate) seq: u64,
 }
@@ -52,25 +52,26 @@ pub(crate) enum Row<'a> {
     Exchange(&'a str, Exchange),
     Binding(BindingRow<'a>),
     Removal(Vec<Place>),
-    /// Its header replaces the owners of this exchange, whose own row cannot be rewritten: its sequence is the number.
+    /// Its header replaces the owners of this exchange. The exchange's own row cannot be rewritten, because its number derives
+    /// from that row's sequence.
     AlternateOwners(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BindingRow<'a> {
-    /// Number of the exchange.
+    /// The number of the source exchange.
     pub(crate) source: u64,
     pub(crate) to: To<'a>,
     pub(crate) key: &'a [u8],
-    /// Fields of a table, in the order of their names.
+    /// AMQP table fields, sorted by name.
     pub(crate) arguments: &'a [u8],
 }
 
-/// Where a binding leads.
+/// The destination of a binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum To<'a> {
     Queue(&'a str),
-    /// By its number.
+    /// Identified by its number.
     Exchange(u64),
 }
 
@@ -79,7 +80,7 @@ impl Place {
         Self { source: 0, seq }
     }
 
-    /// The number of the exchange that it is.
+    /// The exchange's number, if this row is an exchange.
     pub(crate) fn exchange(self) -> Option<u64> {
         (self.source == 0).then(|| number_of(self.seq))
     }
@@ -94,7 +95,7 @@ impl To<'_> {
     }
 }
 
-/// The same on all nodes, and for ever: a consistent hash depends on it.
+/// Hashes a queue's name. Consistent hashing depends on the result, so it must never change.
 pub(crate) fn queue_number(name: &str) -> u64 {
     (id(name.as_bytes()) >> 64) as u64
 }
@@ -159,7 +160,7 @@ impl<'a> Row<'a> {
         out
     }
 
-    /// `None`: no build has written it, or a newer one.
+    /// Returns `None` for a malformed row or an unknown version.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         match reader.u8() {
@@ -207,7 +208,7 @@ impl<'a> Row<'a> {
     }
 }
 
-/// The subject of a row; `None`: it is none.
+/// The subject of an encoded row; `None` if it does not decode.
 pub(crate) fn subject(row: &[u8]) -> Option<String> {
     Some(match Row::decode(row)? {
         Row::Exchange(name, _) => format!("{PREFIX}exchange.{}", token(name)),
@@ -217,17 +218,16 @@ pub(crate) fn subject(row: &[u8]) -> Option<String> {
     })
 }
 
-/// The id of the binding whose row this is.
 pub(crate) fn binding_id(row: &[u8]) -> Id {
     id(row)
 }
 
-/// Begins the subjects of an exchange's bindings.
+/// The subject prefix of an exchange's bindings.
 pub(crate) fn bindings_of(exchange: u64) -> String {
     format!("{PREFIX}binding.{exchange}.")
 }
 
-/// The binding that a row is known to be.
+/// Decodes a row if it is a binding.
 pub(crate) fn binding(row: &[u8]) -> Option<BindingRow<'_>> {
     match Row::decode(row) {
         Some(Row::Binding(binding)) => Some(binding),
@@ -235,7 +235,7 @@ pub(crate) fn binding(row: &[u8]) -> Option<BindingRow<'_>> {
     }
 }
 
-/// A name as a token of a subject, which no other name has.
+/// Escapes a name as a single subject token, without collisions.
 fn token(name: &str) -> String {
     let mut token = String::with_capacity(name.len());
     for byte in name.bytes() {
@@ -261,7 +261,7 @@ mod tests {
         let bytes = row.encode();
         let decoded = Row::decode(&bytes);
         prop_assert_eq!(decoded.as_ref(), Some(row));
-        // Whatever is cut off is noticed.
+        // Truncation is detected.
         prop_assert_eq!(Row::decode(&bytes[..bytes.len() - 1]), None);
         Ok(())
     }
@@ -300,7 +300,7 @@ mod tests {
         }
     }
 
-    /// What was stored once is read for ever.
+    /// The stored encoding must never change.
     #[test]
     fn formats_stay() {
         let row = Row::Binding(BindingRow {

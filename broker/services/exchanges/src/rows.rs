@@ -10,7 +10,7 @@ use crate::question::Question;
 
 pub(crate) const PAGE_ROWS: usize = 1_024;
 
-/// A node without a replica can only watch it, and gets no keys.
+/// A node without a replica can only watch the table, and receives no keys.
 pub(crate) const TABLE: Schema = Schema {
     stream: STREAM,
     origin: Origin::AMQP,

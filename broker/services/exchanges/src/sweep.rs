@@ -1,5 +1,5 @@
-//! Rows that count no more are removed by whoever leads the stream. First those that were removed, and much later the row that says so:
-//! whoever reads the stream meanwhile has seen either neither or both.
+//! Garbage collection of obsolete rows, run by the stream's leader. Removed rows are deleted first and their tombstone much
+//! later, so a node that is loading the stream never sees a removed row without its tombstone.
 
 use std::collections::VecDeque;
 use std::sync::Weak;
@@ -13,30 +13,29 @@ use crate::row::{Place, bindings_of};
 use crate::rows::TABLE;
 use crate::topology::Topology;
 
-/// Whoever has taken longer than this since he knew all reads all anew.
+/// A node that skipped rows and was last up to date longer ago than this may have missed a tombstone, and must reload.
 pub(crate) const HELD_NS: u64 = 600_000_000_000;
-/// How long a row that removes others stays when those are gone. Clocks of leaders may differ by less than what is between the two.
+/// How long a tombstone is kept after its rows are deleted. The excess over [`MAX_GAP_NS`] allows for clock skew between
+/// leaders.
 const KEPT_NS: u64 = 900_000_000_000;
-/// Whoever does not lead forgets them then: what is left is found when the stream is read anew.
+/// Followers drop their record of obsolete rows after this long. Any that remain in the stream are found on the next full load.
 const FORGOTTEN_NS: u64 = 1_800_000_000_000;
 
-/// Time between two looks.
 const PAUSE: Duration = Duration::from_secs(10);
-/// Messages that are removed at once.
+/// Rows deleted concurrently.
 const TOGETHER: usize = 64;
 
-/// What is to be removed from the stream.
+/// Obsolete rows that await deletion from the stream.
 #[derive(Debug, Default)]
 pub(crate) struct Waste(VecDeque<Removed>);
 
 #[derive(Clone, Debug)]
 struct Removed {
-    /// The row that says so.
+    /// The row that made them obsolete, usually a tombstone.
     seq: u64,
     said_ns: u64,
-    /// Rows that count no more.
     dead: Vec<Place>,
-    /// When they were gone.
+    /// The time at which the obsolete rows were deleted.
     gone_ns: Option<u64>,
 }
 
@@ -53,7 +52,7 @@ impl Waste {
     }
 }
 
-/// Looks after the waste for as long as there is a topology.
+/// Sweeps periodically until the topology is dropped.
 pub(crate) async fn run(topology: Weak<Topology>) {
     loop {
         tokio::time::sleep(PAUSE).await;
@@ -73,10 +72,10 @@ pub(crate) async fn run(topology: Weak<Topology>) {
 }
 
 impl Topology {
-    /// Removes what is due now, if this node leads the stream. It is done from time to time anyway.
+    /// Deletes the rows that are due, if this node leads the stream. A background task also calls it periodically.
     ///
     /// # Errors
-    /// The rest is removed later.
+    /// A deletion failed; the next sweep retries the rest.
     pub async fn sweep(&self) -> Result<(), Error> {
         let streams = &self.hub.streams;
         let now_ns = streams.wall_ns();

@@ -1,4 +1,4 @@
-//! Reporting the bindings of `amq.topic`, whose keys other protocols publish to.
+//! Reports changes to the bindings of `amq.topic`, whose keys other protocols publish to.
 
 use mainstem_streams::ROUTE_LEASE;
 use tokio::time::{Instant, sleep_until};
@@ -8,7 +8,7 @@ use crate::topology::Topology;
 use crate::view::{Change, Writer};
 
 pub(crate) const NAME: &str = "amq.topic";
-/// Its number among the [predeclared](crate::exchange::PREDECLARED) exchanges.
+/// The number of `amq.topic` among the [predeclared](crate::exchange::PREDECLARED) exchanges.
 pub(crate) const NUMBER: u64 = 3;
 
 /// A suspended binding counts as unbound.
@@ -24,7 +24,7 @@ pub enum TopicChange {
     },
 }
 
-/// Gets an account's changes, in order, before they are confirmed.
+/// Receives an account's changes, in order, before they are confirmed.
 pub type TopicObserver = Box<dyn Fn(&str, &[TopicChange]) + Send + Sync>;
 
 impl TopicChange {
@@ -46,10 +46,11 @@ impl TopicChange {
 }
 
 impl Topology {
-    /// Routes by these changes from now on.
+    /// Applies changes to the view and notifies the observer.
     pub(crate) async fn apply(&self, writer: &mut Writer, changes: Vec<Change>) {
         if changes.iter().any(|change| matches!(change, Change::Bind { .. })) {
-            // Publishers skip a queue that they do not know, so this node must learn of it or lose its lease on the routes.
+            // Publishers skip queues that this node does not know, so refresh its metadata first, or else wait for its routing
+            // lease to expire.
             let expiry = Instant::now() + ROUTE_LEASE;
             if self.hub.streams.refresh_account(&self.account).await.is_err() {
                 sleep_until(expiry).await;

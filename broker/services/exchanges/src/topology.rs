@@ -1,4 +1,4 @@
-//! The exchanges and bindings of one account, as this node knows them.
+//! This node's copy of one account's exchanges and bindings.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use crate::sweep::Waste;
 use crate::view::{Change, View, Writer};
 use crate::{Refusal, STREAM, TopicChange, others};
 
-/// Changes that are on their way at once, of one account on one node.
+/// Maximum changes in flight per account and node.
 pub(crate) const CHANGES: u32 = 1_024;
-/// How long the lease lasts at least after [`Topology::refreshed`].
+/// Minimum remaining lease time after [`Topology::refreshed`].
 const MARGIN: Duration = Duration::from_secs(1);
 
 pub struct Topology {
@@ -35,15 +35,15 @@ pub struct Topology {
     catalog: Mutex<Catalog>,
     waste: Mutex<Waste>,
     pub(crate) lease: Lease,
-    /// Messages are routed by all rows up to this sequence. Whoever waits for it, or for the lease, is told of both.
+    /// The last sequence applied to the view. Its receivers are also woken when the lease is extended.
     pub(crate) routed: watch::Sender<u64>,
-    /// All nodes route by the rows up to this sequence.
+    /// The last sequence known to be applied on all nodes.
     known_everywhere: AtomicU64,
     /// A time by which the stream existed.
     created: watch::Sender<Instant>,
-    /// The highest row that this node has promised to route by, and when. An older answer of the leader may lack it.
+    /// The highest sequence that this node has promised to apply, and when. A lease requested before then may not cover it.
     pub(crate) promised: watch::Sender<(u64, Instant)>,
-    /// A change that depends on nothing else being changed takes all of them.
+    /// Limits concurrent changes. An exclusive change takes all permits.
     pub(crate) changes: Semaphore,
 }
 
@@ -94,7 +94,7 @@ impl Topology {
         }
     }
 
-    /// Nothing is known yet.
+    /// Resets the state before a full reload.
     pub(crate) fn begin_anew(&self) {
         *self.waste() = Waste::default();
         self.created.send_replace(Instant::now());
@@ -103,21 +103,21 @@ impl Topology {
         self.routed.send_replace(0);
     }
 
-    /// All that the leader knew when it was asked is known here.
+    /// Extends the lease, once all rows that the leader had at the time of the request are applied.
     pub(crate) fn extend(&self, asked: Instant) {
         match self.hub.streams.is_clustered() {
             true => self.lease.extend(asked),
             false => self.lease.extend_for_ever(),
         }
-        // For those who wait for it.
+        // Wake the tasks that wait for the lease.
         self.routed.send_modify(|_| ());
     }
 
-    /// Calls `each` with the name of every queue that gets a message, once. Whether there is such a queue is for the caller to know. To
-    /// be called for each message: it neither waits nor locks. Returns whether the message reaches `amq.topic`.
+    /// Calls `each` once with the name of every queue that gets the message. The caller checks that the queues exist. It neither
+    /// waits nor locks, so it can run for each message. Returns whether the message reaches `amq.topic`.
     ///
     /// # Errors
-    /// [`Refusal::NoExchange`]. [`Refusal::Stale`]: after [`refreshed`](Topology::refreshed) it can be called again.
+    /// [`Refusal::NoExchange`], or [`Refusal::Stale`], which can be retried after [`refreshed`](Topology::refreshed).
     pub fn route(
         &self,
         exchange: &str,
@@ -156,7 +156,7 @@ impl Topology {
             .ok_or_else(|| Refusal::NoExchange(exchange.into()))
     }
 
-    /// Whether this node has read the account's rows at some time.
+    /// Whether this node has finished loading the account's rows.
     pub fn is_loaded(&self) -> bool {
         self.lease.was_granted()
     }
@@ -166,27 +166,27 @@ impl Topology {
         self.lease.is_valid()
     }
 
-    /// Only other exchanges send to it, and not clients. As quick as [`route`](Topology::route).
+    /// Whether the exchange is internal, so that clients may not publish to it. As cheap as [`route`](Topology::route).
     pub fn is_internal(&self, exchange: &str) -> bool {
         let view = self.view.load();
         view.exchange(exchange).is_some_and(|exchange| exchange.internal)
     }
 
-    /// Messages that it gets may say that they are to wait. As quick as [`route`](Topology::route).
+    /// Whether this is a delayed-message exchange. As cheap as [`route`](Topology::route).
     pub fn delays(&self, exchange: &str) -> bool {
         let view = self.view.load();
         view.exchange(exchange)
             .is_some_and(|exchange| &*exchange.kind == crate::matching::DELAYED)
     }
 
-    /// Returns when this node knows what all others know.
+    /// Waits until this node has all confirmed changes and a valid lease.
     pub async fn refreshed(&self) {
         let mut routed = self.routed.subscribe();
-        // It lives as long as this.
+        // The sender lives as long as `self`, so this cannot fail.
         let _ = routed.wait_for(|_| self.lease.lasts(MARGIN)).await;
     }
 
-    /// The exchange of that name, for those who only ask whether it is there.
+    /// Looks up an exchange, as for a passive declaration.
     ///
     /// # Errors
     /// [`Refusal::NoExchange`], [`Refusal::Stale`]
@@ -203,7 +203,7 @@ impl Topology {
         }
     }
 
-    /// All exchanges but the default one, with their names.
+    /// All exchanges except the default one, with their names.
     pub fn exchanges(&self) -> Vec<(Arc<str>, Exchange)> {
         let catalog = self.catalog();
         let exchanges = catalog.exchanges();
@@ -212,12 +212,12 @@ impl Topology {
             .collect()
     }
 
-    /// Bindings, exchange by exchange: those behind `after`, at most `most`. With each comes what to ask for the next ones.
+    /// Up to `limit` bindings after `after`, grouped by exchange. Each comes with the cursor for the next page.
     pub fn bindings(&self, after: Option<Place>, most: usize) -> Vec<(Place, Binding)> {
         self.catalog().page(after, most)
     }
 
-    /// Returns when nobody on this node routes without this row any more.
+    /// Waits until this node has applied the row at `seq`, or has no valid lease.
     pub(crate) async fn routes(&self, seq: u64) {
         self.promised
             .send_modify(|promised| *promised = (promised.0.max(seq), Instant::now()));
@@ -228,7 +228,7 @@ impl Topology {
         }
         let is_routed = |routed: &u64| *routed >= seq || !self.lease.is_valid();
         loop {
-            // A lease ends without a word.
+            // Lease expiry sends no notification, so poll with a timeout.
             let waiting = tokio::time::timeout(crate::lease::LEASE, routed.wait_for(is_routed));
             if waiting.await.is_ok() {
                 return;
@@ -236,7 +236,7 @@ impl Topology {
         }
     }
 
-    /// Returns when all nodes route by the rows up to this one, or by none.
+    /// Waits until every node has applied the rows up to `seq`, or has lost its lease.
     pub(crate) async fn known_everywhere(&self, seq: u64) {
         if seq <= self.known_everywhere.load(Ordering::Acquire) {
             return;

@@ -1,5 +1,5 @@
-//! What messages are routed by. There are two of it: one is read, the other one is changed, and then they take each other's places. So
-//! nobody who routes waits, and a binding among a million costs no copy of the others.
+//! The in-memory structure that routes messages. It is double-buffered: readers use one copy while the writer updates the other,
+//! and then they swap. Routing never waits, and a change does not copy the existing bindings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use wire_amqp::Table;
 use crate::exchange::Exchange;
 use crate::{row, topic};
 
-/// Until somebody who stands still while he routes is looked for again.
+/// Interval for checking whether readers have released the spare copy.
 const PAUSE: Duration = Duration::from_micros(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct View {
     exchanges: Exchanges,
-    /// Queues that something is bound to, by their numbers.
+    /// The names of bound queues, by number.
     queues: HashMap<u64, Arc<str>>,
     declared: HashMap<Arc<str>, Arc<Exchange>>,
 }
@@ -43,12 +43,12 @@ pub(crate) enum Change {
         exchange: Arc<str>,
         row: Arc<[u8]>,
     },
-    /// Bindings lead to a queue.
+    /// A queue got its first binding.
     Name {
         number: u64,
         queue: Arc<str>,
     },
-    /// None does any more.
+    /// A queue lost its last binding.
     Forget {
         number: u64,
     },
@@ -95,7 +95,7 @@ impl View {
                 exchange,
             } => {
                 self.declared.insert(Arc::clone(name), Arc::clone(exchange));
-                // A version that knows more types may have stored it.
+                // A newer version may have stored a type that this one does not know.
                 if let Ok(kind) = exchange.parse_kind() {
                     self.exchanges.declare(name, *number, kind, exchange.alternate());
                 }
@@ -114,7 +114,7 @@ impl View {
             }
             Change::Bind { exchange, row } => {
                 if let Some((target, key, arguments)) = parts(row) {
-                    // What its type refuses was not stored, or by a version that knows more.
+                    // Bindings are validated before they are stored, so only one from a newer version can fail here.
                     let _ = self.exchanges.bind(exchange, target, key, &arguments);
                 }
             }
@@ -135,16 +135,16 @@ fn parts(row: &[u8]) -> Option<(Target, &[u8], Table<'_>)> {
     Some((binding.to.target(), binding.key, arguments))
 }
 
-/// The one who changes what others route by.
+/// The single writer of the double-buffered view.
 pub(crate) struct Writer {
     shown: Arc<ArcSwap<View>>,
-    /// It lacks what came last.
+    /// The inactive copy, which lacks the changes in `missed`.
     spare: Arc<View>,
     lacks: Vec<Change>,
 }
 
 impl Writer {
-    /// Begins with nothing.
+    /// Starts with an empty view.
     pub(crate) fn new(shown: &Arc<ArcSwap<View>>) -> Self {
         shown.store(Arc::default());
         Self {
@@ -154,13 +154,13 @@ impl Writer {
         }
     }
 
-    /// When it returns, everybody routes by these changes.
+    /// Applies the changes and swaps the copies, so that all later routing sees them.
     pub(crate) async fn apply(&mut self, changes: Vec<Change>) {
         if changes.is_empty() {
             return;
         }
         let view = loop {
-            // Whoever still routes by it has done so since it was shown last.
+            // Wait for readers that loaded this copy while it was active.
             match Arc::get_mut(&mut self.spare) {
                 Some(view) => break view,
                 None => tokio::time::sleep(PAUSE).await,

@@ -1,4 +1,4 @@
-//! Reading and writing header blocks with tagged lines. The README describes the format.
+//! Reads and writes header blocks with tagged lines. The README describes the format.
 
 use std::borrow::Cow;
 
@@ -9,10 +9,10 @@ pub(crate) const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
 pub(crate) const LINE_END: &[u8] = b"\r\n";
 pub(crate) const LITERAL_PADDING: &[u8] = b"    ";
 
-/// How earlier releases wrote the name of a user property that starts with `MQTT-`.
+/// The escaped prefix that earlier releases wrote for a user property whose name starts with `MQTT-`.
 const ESCAPED_MQTT: &[u8] = b"%4DQTT-";
 
-/// Who wrote a line, and how it is encoded.
+/// A line's origin and encoding, indicated by the padding after its colon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tag {
     Plain,
@@ -22,7 +22,8 @@ pub(crate) enum Tag {
 }
 
 impl Tag {
-    /// Whether a reserved name has its meaning. Encoders never leave such a user header `Plain`.
+    /// Whether a reserved name on such a line has its special meaning. Encoders never tag a user header with a reserved name as
+    /// `Plain`.
     pub(crate) fn is_trusted(self) -> bool {
         matches!(self, Self::Plain | Self::Property)
     }
@@ -51,7 +52,7 @@ impl<'a> Line<'a> {
         self.rest.iter().take_while(|&&byte| byte == b' ').count()
     }
 
-    /// Padding that no encoder writes is no tag: an earlier release stored it as a NATS client sent it.
+    /// Padding that no encoder would write is not a tag: an earlier release stored the line as a NATS client sent it.
     pub(crate) fn tag(self) -> Tag {
         let Self { name, rest } = self;
         match self.padding() {
@@ -185,7 +186,7 @@ impl Writer {
         self.line(line.name, b"", line.rest);
     }
 
-    /// Adds a value of the broker's that needs neither encoding nor conversion.
+    /// Adds a broker-generated value that needs neither encoding nor conversion.
     pub(crate) fn plain(&mut self, name: &str, value: impl AsRef<[u8]>) {
         self.line(name.as_bytes(), b" ", value.as_ref());
     }

@@ -14,16 +14,16 @@ pub(crate) fn is_history(name: &[u8]) -> bool {
     name == DEATHS.as_bytes() || name.starts_with(FIRST.as_bytes()) || name.starts_with(LAST.as_bytes())
 }
 
-/// Deaths of the same cause in one queue.
+/// One `x-death` entry: all deaths with the same reason in the same queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Death {
     pub count: u64,
     pub reason: Box<str>,
     pub queue: Box<str>,
-    /// Of the first one, in seconds since the Unix epoch.
+    /// The time of the first such death, in seconds since the Unix epoch.
     pub time: u64,
-    /// Where the message had been published.
+    /// The exchange that the message had been published to.
     pub exchange: Box<str>,
     pub routing_keys: Vec<Box<str>>,
     /// The expiry that dead-lettering removed.
@@ -34,7 +34,7 @@ pub struct Death {
 impl Death {
     pub const REJECTED: &'static str = "rejected";
 
-    /// The death of a message with this block of headers in `queue`.
+    /// The entry for a message with these headers that died in `queue`.
     pub fn of(headers: &[u8], reason: &str, queue: &str, time: u64) -> Self {
         let (exchange, key) = routing::route(headers).unwrap_or_else(|| (String::new(), queue.into()));
         Self {
@@ -51,19 +51,19 @@ impl Death {
     }
 }
 
-/// All deaths of a message, the last one first.
+/// All deaths of a message, most recent first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deaths(pub Vec<Death>);
 
 impl Deaths {
-    /// The history that the broker has recorded. A publisher's own `x-death` does not count.
+    /// Reads the history that the broker recorded. A publisher's own `x-death` header is ignored.
     pub fn read(headers: &[u8]) -> Self {
         let deaths =
             block::trusted(headers, DEATHS).and_then(|header| serde_json::from_slice(&header.value).ok());
         Self(deaths.unwrap_or_default())
     }
 
-    /// Adds a death. One of the same cause in the same queue is counted.
+    /// Adds a death. If an entry has the same reason and queue, increments its count and moves it to the front.
     pub fn add(&mut self, death: Death) {
         let is_same = |of: &Death| of.queue == death.queue && of.reason == death.reason;
         let death = match self.0.iter().position(is_same) {
@@ -77,7 +77,8 @@ impl Deaths {
         self.0.insert(0, death);
     }
 
-    /// The message was in that queue before, and no client had a say since: it would go round for ever.
+    /// Whether the message already died in `queue` and no client has rejected it since, so that routing it there would loop
+    /// forever.
     pub fn is_cycle(&self, queue: &str) -> bool {
         let last = self.0.iter().position(|death| *death.queue == *queue);
         last.is_some_and(|last| {
@@ -87,7 +88,7 @@ impl Deaths {
         })
     }
 
-    /// The headers of a message that died, with these deaths, as it was published to `exchange` then.
+    /// Returns the headers for the dead-lettered message: with this history and the new route, and without its expiry.
     pub fn write(&self, headers: &[u8], (exchange, key): (&str, &str)) -> Vec<u8> {
         let has_first = block::trusted(headers, DEATHS).is_some()
             && block::trusted(headers, "x-first-death-reason").is_some();

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-/// What is being encoded.
+/// The part of a header line that is being encoded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
     Name,

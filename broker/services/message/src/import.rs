@@ -1,4 +1,4 @@
-//! Blocks that come back from an export, which anybody can have edited.
+//! Sanitizes header blocks imported from an export, which may have been edited.
 
 use crate::block::{self, Writer};
 use crate::table::{MQTT_PUBLISHER, MQTT_QOS, MQTT_RETAIN, USER_ID, VIA};
@@ -7,7 +7,7 @@ use crate::{deaths, kafka};
 /// Prefixes of the JetStream headers that applied to the original publish only: its conditions and its atomic batch.
 const PUBLISH_OPTIONS: [&[u8]; 2] = [b"Nats-Expected-", b"Nats-Batch-"];
 
-/// The block for publishing an exported one again. Lines that only the broker may write become user headers.
+/// Prepares an exported block for republishing. Lines that only the broker may write become user headers.
 pub fn sanitize(exported: &[u8]) -> Vec<u8> {
     let mut writer = Writer::default();
     for line in block::lines(exported) {

@@ -38,7 +38,7 @@ pub(crate) fn write_header(writer: &mut Writer, name: &[u8], value: &[u8]) {
 /// A name and a value.
 pub type Header<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 
-/// What a Kafka consumer receives besides the value.
+/// The key and headers that a Kafka consumer receives with the value.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Decoded<'a> {
     pub key: Option<Cow<'a, [u8]>>,

@@ -10,7 +10,7 @@ use crate::table::{
     MQTT_PAYLOAD_FORMAT, MQTT_PUBLISHER, MQTT_QOS, MQTT_RESPONSE_TOPIC, MQTT_RETAIN,
 };
 
-/// How a message was published.
+/// The flags with which a message was published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Envelope {
     pub qos: QoS,
@@ -47,7 +47,7 @@ pub fn encode<'a>(envelope: Envelope, properties: impl Iterator<Item = Property<
     writer.finish()
 }
 
-/// What an MQTT subscriber receives besides topic and payload.
+/// The flags and properties that an MQTT subscriber receives with the topic and payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decoded {
     pub envelope: Envelope,
@@ -95,7 +95,7 @@ struct Decoder {
 }
 
 impl Decoder {
-    /// Takes the header if it is part of the envelope.
+    /// Consumes the header if it is part of the envelope, and returns whether it did.
     fn envelope(&mut self, header: &Header<'_>) -> bool {
         let envelope = &mut self.decoded.envelope;
         if header.is_trusted(MQTT_QOS) {
@@ -110,7 +110,7 @@ impl Decoder {
         true
     }
 
-    /// Takes the header if it is an MQTT property.
+    /// Consumes the header if it is an MQTT property, and returns whether it did.
     fn field(&mut self, header: &Header<'_>) -> bool {
         let value = &*header.value;
         match std::str::from_utf8(&header.name) {
@@ -149,7 +149,7 @@ impl Decoder {
         wire_mqtt::encode::property(&mut self.decoded.properties, &Property::User(&name, &value));
     }
 
-    /// A repeated property would be a protocol error.
+    /// Writes a property unless it was already written, since a repeat would be a protocol error.
     fn put_once(&mut self, property: Property<'_>) {
         let bit = match property {
             Property::ContentType(_) => 1,

@@ -9,11 +9,11 @@ use crate::block::{self, Header, Tag, Writer};
 use crate::escape;
 use crate::table::{self, CORRELATION, MQTT_CORRELATION, MQTT_RESPONSE_TOPIC, REPLY_TO};
 
-/// Starts the `reply_to` of an AMQP channel that uses direct reply-to.
+/// Prefix of the `reply_to` of an AMQP channel that uses direct reply-to.
 const DIRECT_KEY: &str = "amq.rabbitmq.reply-to.";
-/// Starts the subject that such a channel subscribes to.
+/// Prefix of the subject that such a channel subscribes to.
 pub const DIRECT_INBOX: &str = "_INBOX.amqp.";
-/// Starts a `reply_to` that holds a subject. No queue has such a name, and AMQP frameworks pass it on unparsed.
+/// Prefix of a `reply_to` that holds a subject. No queue has such a name, and AMQP frameworks pass it on unparsed.
 const SUBJECT_KEY: &str = "amq.rabbitmq.reply-to.subject.";
 const QUEUE: &[u8] = b"$QUEUE.";
 
@@ -89,7 +89,7 @@ fn converted(prefix: &[u8], name: &str, convert: fn(&[u8], &mut Vec<u8>)) -> Vec
     subject
 }
 
-/// Excludes subjects through which a response would acknowledge a delivery, call an API or speak for a server.
+/// Rejects subjects through which a response could acknowledge a delivery, call an API or impersonate a server.
 fn is_allowed(subject: &[u8]) -> bool {
     let is_system = [&b"$"[..], b"_GR_.", b"_R_."]
         .iter()

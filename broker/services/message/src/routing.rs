@@ -53,7 +53,7 @@ pub fn route(block: &[u8]) -> Option<(String, Vec<u8>)> {
     Some((exchange, last(ROUTING_KEY).unwrap_or_default().into_owned()))
 }
 
-/// Replaces the further routing keys that a queue keeps with a message (format 5).
+/// Replaces the `CC` and `BCC` routing keys that a queue stores with a message (format 5).
 pub fn with_more_keys(block: &[u8], cc: &[Box<[u8]>], bcc: &[Box<[u8]>]) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| line.is_trusted(CC) || line.is_trusted(BCC));
     for (name, keys) in [(CC, cc), (BCC, bcc)] {
@@ -62,7 +62,7 @@ pub fn with_more_keys(block: &[u8], cc: &[Box<[u8]>], bcc: &[Box<[u8]>]) -> Vec<
     writer.finish()
 }
 
-/// The keys from [`with_more_keys`].
+/// The keys set by [`with_cc_keys`].
 pub fn more_keys(block: &[u8], with_bcc: bool) -> impl Iterator<Item = Box<str>> {
     block::lines(block)
         .filter(move |line| (line.is(CC) || with_bcc && line.is(BCC)) && line.tag() == Tag::Property)
@@ -119,7 +119,7 @@ pub fn with_offset(block: &[u8], offset: u64) -> Vec<u8> {
     writer.finish()
 }
 
-/// Sets when a delayed message is due, in milliseconds since the Unix epoch.
+/// Sets the time at which a delayed message is due, in milliseconds since the Unix epoch.
 pub fn with_due(block: &[u8], due_ms: u64) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| line.is_trusted(DUE));
     writer.plain(DUE, due_ms.to_string());
@@ -149,7 +149,7 @@ pub fn priority(block: &[u8]) -> u8 {
         .unwrap_or_default()
 }
 
-/// How long the message may wait in a queue.
+/// The message's time to live in a queue.
 pub fn ttl_ms(block: &[u8]) -> Option<u64> {
     let header = block::lines(block).find(|line| is_ttl(*line))?.decode();
     header.to_common().unwrap_or(header).number()

@@ -1,6 +1,6 @@
-//! The conversion table: the names of properties in a block, who may set them, and which source wins.
+//! The conversion table: property names in a block, which headers may set them, and which source wins.
 //!
-//! Common names are those of RabbitMQ's STOMP plugin. MQTT's fields are stored under names of their own and converted on read.
+//! Common names are those of RabbitMQ's STOMP plugin. MQTT's fields are stored under their own names and converted on read.
 
 use crate::block::{self, Header, Tag};
 
@@ -28,15 +28,15 @@ pub(crate) const MQTT_PUBLISHER: &str = "MQTT-Publisher";
 
 pub(crate) const EXCHANGE: &str = "AMQP-Exchange";
 pub(crate) const ROUTING_KEY: &str = "AMQP-Routing-Key";
-/// Further routing keys, one line for each, for dead-lettering and delays.
+/// Additional routing keys, one per line, for dead-lettering and delays.
 pub(crate) const CC: &str = "AMQP-CC";
 pub(crate) const BCC: &str = "AMQP-BCC";
 /// The encoded AMQP properties in base64, if the other lines do not reproduce them exactly.
 pub(crate) const AMQP_PROPERTIES: &str = "AMQP-Properties";
-/// When a delayed message is due, in milliseconds since the Unix epoch.
+/// The time at which a delayed message is due, in milliseconds since the Unix epoch.
 pub(crate) const DUE: &str = "AMQP-Due";
 pub(crate) const DEATHS: &str = "x-death";
-/// How long a delayed-message exchange holds a message, in milliseconds.
+/// The delay that a delayed-message exchange applies, in milliseconds.
 pub const DELAY: &str = "x-delay";
 /// A message's position in a stream queue.
 pub const OFFSET: &str = "x-stream-offset";
@@ -70,7 +70,7 @@ pub(crate) fn has_reserved_prefix(name: &[u8]) -> bool {
     name.starts_with(b"MQTT-") || name.starts_with(b"AMQP-")
 }
 
-/// Whether the meaning of this name depends on who wrote it.
+/// Whether the meaning of this name depends on the line's tag.
 pub(crate) fn is_reserved(name: &[u8]) -> bool {
     has_reserved_prefix(name) || is_among(&PROTECTED, name) || name == REPLY_TO.as_bytes()
 }
@@ -80,7 +80,7 @@ pub(crate) fn is_property(name: &[u8]) -> bool {
 }
 
 impl Header<'_> {
-    /// Whether it may fill the AMQP property of its name.
+    /// Whether the header may fill the AMQP property of the same name.
     pub(crate) fn may_set_property(&self) -> bool {
         self.tag.is_trusted() || is_among(&DESCRIPTIVE, &self.name)
     }
@@ -113,7 +113,7 @@ impl Header<'_> {
         })
     }
 
-    /// Whether it was added by [`with_qos`](crate::with_qos), which no client sees.
+    /// Whether this is the mark added by [`with_qos`](crate::with_qos), which no client sees.
     pub(crate) fn is_stored_mark(&self) -> bool {
         self.tag == Tag::Property && self.is(MQTT_QOS)
     }
@@ -149,7 +149,8 @@ pub(crate) fn native_correlation(block: &[u8]) -> Option<Header<'_>> {
     )
 }
 
-/// What NATS and Kafka readers get in addition to a native MQTT field: its common name, unless a header has that name.
+/// The extra header that NATS and Kafka readers get for a native MQTT field: the same value under its common name, unless a
+/// header already has that name.
 pub(crate) fn alias<'a>(block: &[u8], header: &Header<'a>) -> Option<Header<'a>> {
     let common = header.to_common().filter(|_| header.tag == Tag::Property)?;
     block::lines(block)

@@ -52,7 +52,7 @@ fn from_stomp(headers: &[(&str, &str)]) -> Vec<u8> {
     )
 }
 
-/// A user header from each protocol in which it is one.
+/// One block for each protocol that can send this as a user header.
 fn from_all(name: &str, value: &str) -> Vec<Vec<u8>> {
     let mut buffer = Vec::new();
     let headers = Some(Table::build(&mut buffer, [(name, Value::Text(value.as_bytes()))]));

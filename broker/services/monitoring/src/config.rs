@@ -1,17 +1,17 @@
 //! Settings of the monitoring listener, already parsed and validated.
 
-/// Where monitoring (JSON, health) and metrics are served.
+/// Addresses for monitoring (JSON endpoints and health checks) and for metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdminConfig {
-    /// Host; loopback unless the operator says otherwise.
+    /// Bind address; loopback by default.
     pub host: String,
     /// Monitoring port; `None`: off. 0: any free port.
     pub port: Option<u16>,
-    /// Port of Prometheus metrics when it is not the monitoring port; `None`: `/metrics` on the monitoring port.
+    /// Separate port for Prometheus metrics; `None`: `/metrics` is only on the monitoring port.
     pub metrics_port: Option<u16>,
     /// Serve monitoring over TLS with the client listener's certificate (`https_port`).
     pub tls: bool,
-    /// Path put before every endpoint (nats-server's `http_base_path`). Empty by default.
+    /// Path prefix of every endpoint (nats-server's `http_base_path`). Empty by default.
     pub base_path: String,
 }
 

@@ -1,12 +1,12 @@
 use std::io;
 
-/// Why monitoring could not start.
+/// A failure to start the monitoring server.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
-    /// The address is in use, not ours, or not an address.
+    /// The address is in use, not local, or invalid.
     #[error("cannot listen for monitoring on {address}: {source}")]
     Bind { address: String, source: io::Error },
-    /// The configuration wants TLS, and no certificate was given.
+    /// TLS is enabled, but no certificate was supplied.
     #[error("monitoring over TLS needs a certificate")]
     NoCertificate,
 }

@@ -1,4 +1,4 @@
-//! `/healthz`: whether this process can do its work, in nats-server's form.
+//! `/healthz`: the process's health, in nats-server's response format.
 
 use std::sync::Arc;
 
@@ -9,23 +9,23 @@ use crate::registry::{Handler, handler};
 use crate::reply::Reply;
 use crate::request::{BadQuery, Request};
 
-/// Finds out whether one part of the process is well. It sees the request, because a query may leave checks out
-/// (`js-server-only`) or name what to look at (`stream`).
+/// Checks the health of one component. It receives the request, because the query can skip checks (`js-server-only`) or select
+/// what to check (`stream`).
 pub type HealthCheck = Arc<dyn Fn(Request) -> BoxFuture<'static, Result<(), Unhealthy>> + Send + Sync>;
 
-/// What is wrong with a part.
+/// A failed health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unhealthy {
-    /// HTTP status of the answer.
+    /// HTTP status of the response.
     pub status_code: u16,
-    /// `status` of the answer when no details are asked for.
+    /// The response's `status` field, unless details are requested.
     pub status: &'static str,
-    /// One sentence.
+    /// A one-sentence description.
     pub error: String,
 }
 
 impl Unhealthy {
-    /// The part does not work now: 503.
+    /// The component is currently unavailable: 503.
     #[must_use]
     pub fn unavailable(error: impl Into<String>) -> Self {
         Self {
@@ -35,7 +35,7 @@ impl Unhealthy {
         }
     }
 
-    /// The process is not ready for clients: 500, as nats-server says it.
+    /// The process is not ready for clients: 500, as in nats-server.
     #[must_use]
     pub fn not_ready(error: impl Into<String>) -> Self {
         Self {
@@ -45,7 +45,7 @@ impl Unhealthy {
         }
     }
 
-    /// The query makes no sense: 400.
+    /// The query is invalid: 400.
     #[must_use]
     pub fn bad_request(error: impl Into<String>) -> Self {
         Self {
@@ -57,7 +57,7 @@ impl Unhealthy {
 }
 
 impl Reply {
-    /// What `/healthz` says when all is well.
+    /// The `/healthz` response of a healthy process.
     #[must_use]
     pub fn well() -> Self {
         render(&[], false)
@@ -105,7 +105,7 @@ async fn report(checks: Arc<Vec<(&'static str, HealthCheck)>>, request: Request)
     Ok(render(&found, details))
 }
 
-/// Compact JSON without the status code in it, which is how nats-server answers over HTTP.
+/// Renders compact JSON without the status code, as nats-server does over HTTP.
 fn render(found: &[(&str, Unhealthy)], details: bool) -> Reply {
     let first = found.first().map(|(_, unhealthy)| unhealthy);
     let body = Body {

@@ -1,4 +1,4 @@
-//! `/`: which endpoints there are.
+//! `/`: an index page of the endpoints.
 
 use std::fmt::Write;
 

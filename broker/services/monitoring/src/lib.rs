@@ -1,12 +1,12 @@
-//! Monitoring, metrics and health over HTTP.
+//! Monitoring, metrics and health checks over HTTP.
 //!
-//! This crate knows no messaging protocol: fronts and the server put endpoints, metric sources and health
-//! checks into a [`Registry`], and [`serve`] answers for them. What it adds of its own: `/` (an index),
-//! `/healthz`, `/metrics` (Prometheus text) and the metrics of the process.
+//! This crate knows no messaging protocol: the frontends and the server add endpoints, metric sources and health checks to a
+//! [`Registry`], which [`serve`] exposes. The crate itself provides `/` (an index), `/healthz`, `/metrics` (Prometheus text) and
+//! process metrics.
 //!
-//! Everything is bounded: connections, requests at once, the size of a request's head, the time an endpoint
-//! may take and the age of a connection (see [`limits`]). A client that reads slowly holds one place for
-//! [`limits::CONNECTION_AGE`] and [`limits::LINGER`], then it is cut.
+//! Everything is bounded: connections, concurrent requests, the size of a request head, an endpoint's run time and a
+//! connection's age (see [`limits`]). A slow reader holds one slot for at most [`limits::CONNECTION_AGE`] plus
+//! [`limits::LINGER`], and is then disconnected.
 
 pub mod config;
 mod error;

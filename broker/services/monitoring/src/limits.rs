@@ -1,46 +1,45 @@
-//! Bounds of the monitoring server. Each listener has its own.
+//! Limits of the monitoring server. They apply to each listener separately.
 
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
-/// Connections at once, where the process may have enough open files; further ones wait in the listen backlog.
+/// Maximum number of concurrent connections, if the open file limit allows. Further ones wait in the listen backlog.
 pub const MAX_CONNECTIONS: usize = 128;
 
-/// The part of the open files of a process that may be connections of one listener.
+/// One listener may use at most one in this many of the process's file descriptors.
 const PART_OF_FILES: u64 = 32;
 
-/// Connections at once: who asks how the broker is must not take its files from it.
+/// Returns the connection limit, scaled so that monitoring cannot exhaust the broker's file descriptors.
 pub(crate) fn connections() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let part = usize::try_from(files / PART_OF_FILES).unwrap_or(MAX_CONNECTIONS);
     part.clamp(2, MAX_CONNECTIONS)
 }
 
-/// Requests at once, from the start of the endpoint's work to the last byte handed to the socket. Further ones
-/// wait as long as [`REQUEST_TIME`], then they are answered 503.
+/// Maximum number of concurrent requests, counted until the last byte of the response is handed to the socket. Further requests
+/// wait up to [`REQUEST_TIMEOUT`], and then get 503.
 pub const MAX_REQUESTS: usize = 16;
 
-/// Request line and headers, in bytes. Bodies are not read.
+/// Maximum size of the request line and headers. Bodies are not read.
 pub const MAX_HEAD_BYTES: usize = 16 * 1024;
 
-/// How long a connection may take to send a request's head, counted from the answer before it.
+/// Time limit for receiving a request head, counted from the previous response.
 pub const HEAD_TIME: Duration = Duration::from_secs(30);
 
-/// How long a TLS handshake may take.
 pub const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 
-/// How long an endpoint may take, and how long a request may wait for its turn.
+/// Time limit for an endpoint's handler and, separately, for waiting for a request slot.
 pub const REQUEST_TIME: Duration = Duration::from_secs(10);
 
-/// Age at which a connection is asked to close after the response under way.
+/// Age at which a connection is closed, after any response in progress.
 pub const CONNECTION_AGE: Duration = Duration::from_secs(60);
 
-/// How long the response under way may still take when the connection is to close.
+/// Time allowed for the response in progress when a connection is closing.
 pub const LINGER: Duration = Duration::from_secs(10);
 
-/// Bytes of a response handed to a connection at once.
+/// Size of the chunks in which a response body is written.
 pub const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Samples of one scrape; what is beyond is left out and counted.
+/// Maximum number of samples in one scrape. Further samples are omitted and counted.
 pub const MAX_SAMPLES: usize = 100_000;

@@ -1,4 +1,4 @@
-//! Sockets of the monitoring server: bind, accept, TLS, connections and their end.
+//! The monitoring server's sockets: binding, accepting, TLS and connection shutdown.
 
 use std::future::Future;
 use std::io;
@@ -28,32 +28,32 @@ use crate::limits::{self, CONNECTION_AGE, HANDSHAKE_TIME, HEAD_TIME, LINGER, MAX
 use crate::registry::Registry;
 use crate::site;
 
-/// Pause after a failed accept (no file descriptor left), so that the loop does not spin.
+/// Delay after a failed accept (such as for lack of file descriptors), so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time between two lines of the log about that.
+/// Minimum interval between warnings about failed accepts.
 const SAY: Duration = Duration::from_secs(60);
 
-/// A monitoring server that runs.
+/// A running monitoring server.
 #[derive(Debug)]
 pub struct Serving {
-    /// Where monitoring listens; `None`: it is off.
+    /// The monitoring listener's address; `None` if it is off.
     pub addr: Option<SocketAddr>,
-    /// Where metrics have a listener of their own.
+    /// The address of the separate metrics listener, if any.
     pub metrics_addr: Option<SocketAddr>,
     tasks: JoinSet<()>,
 }
 
 impl Serving {
-    /// Waits until all listeners and connections are closed, which the `shutdown` of [`serve`] starts.
+    /// Waits until all listeners and connections have closed, after the `shutdown` future of [`serve`] has completed.
     pub async fn stopped(mut self) {
         while self.tasks.join_next().await.is_some() {}
     }
 }
 
-/// Binds what `config` names and serves `registry` there in background tasks, until `shutdown` is ready. Then
-/// nothing more is accepted, and responses under way get [`LINGER`] to end. Each connection takes `tls` as it is then.
+/// Binds the ports in `config`, and serves `registry` in background tasks until `shutdown` completes. The server then stops
+/// accepting, and responses in progress get [`LINGER`] to finish. Each new connection uses the current value of `tls`.
 ///
-/// Dropping the [`Serving`] stops it at once. A configuration with both ports off serves nothing and is no error.
+/// Dropping the [`Serving`] stops the server immediately. With both ports off, it serves nothing, which is not an error.
 pub async fn serve<S>(
     config: &AdminConfig,
     tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
@@ -102,7 +102,7 @@ where
 
 struct Bound {
     listener: TcpListener,
-    /// As it was asked for: all addresses are those of IPv6 as well.
+    /// The address as configured: a wildcard IPv4 address, although the socket also accepts IPv6.
     addr: SocketAddr,
 }
 
@@ -124,12 +124,12 @@ fn bind(host: &str, port: Option<u16>) -> Result<Option<Bound>, AdminError> {
     })
 }
 
-/// What connections of one listener share.
+/// State shared by the connections of one listener.
 #[derive(Clone)]
 struct Door {
     tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
     site: Router,
-    /// Closed when the server shall stop.
+    /// Closed to signal shutdown.
     stopping: watch::Receiver<()>,
 }
 
@@ -167,12 +167,12 @@ async fn accept(listener: TcpListener, door: Door) {
 }
 
 async fn stopped(stopping: &mut watch::Receiver<()>) {
-    // The channel carries no values: an error says that its sender is gone.
+    // The channel carries no values. An error means that its sender was dropped.
     while stopping.changed().await.is_ok() {}
 }
 
 async fn connect(stream: TcpStream, mut door: Door) {
-    // A lost setting costs latency, nothing else.
+    // Failing to set this only costs latency.
     let _ = stream.set_nodelay(true);
     let acceptor = door
         .tls
@@ -193,7 +193,7 @@ async fn connect(stream: TcpStream, mut door: Door) {
 
 type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Serves requests until the client leaves, the connection is old, or the server stops.
+/// Serves requests until the client disconnects, the connection reaches its maximum age, or the server stops.
 async fn converse<T>(
     stream: T,
     site: Router,

@@ -1,4 +1,4 @@
-//! What the operating system says of this process. Linux only; elsewhere there is nothing to say.
+//! Process metrics from `/proc`. Linux only; other systems report none.
 
 use std::fs;
 use std::path::Path;
@@ -11,29 +11,27 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::BoxFuture;
 use crate::metrics::{Family, MetricSource};
 
-/// Clock ticks in a second as /proc counts them: a constant of Linux' interface on every architecture we build for.
+/// Clock ticks per second in `/proc`, a constant of the Linux ABI on all supported architectures.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Resources the process uses.
+/// Resource usage of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
-    /// Memory in RAM.
     pub resident_bytes: u64,
-    /// Address space.
     pub virtual_bytes: u64,
-    /// User and system time since the start.
+    /// User and system CPU time since the process started.
     pub cpu_seconds: f64,
     pub open_fds: u64,
     /// Soft limit of open files; `None`: no limit.
     pub max_fds: Option<u64>,
     pub threads: u64,
-    /// Start, in seconds since 1970.
+    /// Start time, in seconds since the Unix epoch.
     pub start_time_seconds: f64,
 }
 
-/// Reads the usage now; `None` where there is no /proc.
+/// Reads the current usage; `None` if there is no `/proc`.
 ///
-/// Only what /proc says of the process itself is read: a service may be kept from all else (`ProcSubset=pid` of systemd).
+/// Only `/proc/self` is read, because a service may be denied the rest (systemd's `ProcSubset=pid`).
 #[must_use]
 pub fn usage() -> Option<Usage> {
     let read = |file: &str| fs::read_to_string(Path::new("/proc/self").join(file)).ok();
@@ -60,8 +58,8 @@ fn open_files() -> u64 {
     }
 }
 
-/// When the machine started, in seconds since 1970: starts of processes are counted from there. Worked out once, since whoever
-/// watches for restarts takes any change of it for one.
+/// The machine's boot time in seconds since the Unix epoch, from which process start times are measured. Computed once, because
+/// monitoring treats any change of the start time as a restart.
 static BOOT_SECONDS: LazyLock<f64> = LazyLock::new(|| {
     let since_boot = clock_gettime(ClockId::Boottime);
     let since_boot = since_boot.tv_sec as f64 + since_boot.tv_nsec as f64 / 1e9;
@@ -75,8 +73,8 @@ struct Stat {
 }
 
 impl Stat {
-    /// Fields 14, 15 (utime, stime) and 22 (starttime) of proc_pid_stat(5). They are counted behind the name,
-    /// which may contain blanks and brackets.
+    /// Parses fields 14, 15 (utime, stime) and 22 (starttime) of proc_pid_stat(5). Fields are counted from the end of the
+    /// process name, which may contain spaces and parentheses.
     fn parse(text: &str) -> Option<Self> {
         let (_, behind_name) = text.rsplit_once(')')?;
         let fields: Vec<&str> = behind_name.split_whitespace().collect();
@@ -96,7 +94,7 @@ fn kib(status: &str, name: &str) -> Option<u64> {
     line_after(status, name)?.split_whitespace().next()?.parse().ok()
 }
 
-/// The usage as metrics, under the names that Prometheus' client libraries agreed on.
+/// Returns the usage as metrics, under the standard names of the Prometheus client libraries.
 pub(crate) fn families() -> Vec<Family> {
     let Some(usage) = usage() else { return Vec::new() };
     let mut families = vec![
@@ -125,11 +123,11 @@ pub(crate) fn families() -> Vec<Family> {
     families
 }
 
-/// Which program this is, as the metric `mainstem_build_info`.
+/// The program's version, exported as the metric `mainstem_build_info`.
 #[derive(Clone, Debug)]
 pub struct BuildInfo {
     pub version: String,
-    /// Commit it was built from; empty when that is not known.
+    /// The commit that it was built from; empty if unknown.
     pub revision: String,
 }
 
@@ -165,7 +163,8 @@ impl CpuPercent {
         }))
     }
 
-    /// Percent since the reading before, rounded to a tenth; within a second of it, that reading's result.
+    /// Returns the CPU percentage since the previous reading, rounded to a tenth. Within a second of that reading, returns its
+    /// result again.
     pub fn read(&self, usage: &Usage) -> f64 {
         let mut last = self.0.lock();
         let now = Instant::now();

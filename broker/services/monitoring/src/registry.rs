@@ -1,4 +1,4 @@
-//! What is served: endpoints, metric sources and health checks, collected before the start.
+//! The registry of endpoints, metric sources and health checks, filled before the server starts.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -12,10 +12,10 @@ use crate::metrics::{self, MetricSource};
 use crate::reply::Reply;
 use crate::request::Request;
 
-/// Answers the requests for one path.
+/// Handles the requests for one path.
 pub type Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Reply> + Send + Sync>;
 
-/// Makes a [`Handler`] of an async function that returns a [`Reply`] or a `Result` of one.
+/// Wraps an async function that returns a [`Reply`], or a `Result` of one, as a [`Handler`].
 pub fn handler<F, Fut, R>(answer: F) -> Handler
 where
     F: Fn(Request) -> Fut + Send + Sync + 'static,
@@ -44,13 +44,13 @@ impl Registry {
         Self::default()
     }
 
-    /// Serves `path` (`/varz`). Of two handlers for one path, the later stays; `/`, `/healthz` and `/metrics`
-    /// are the registry's own unless they are replaced here.
+    /// Registers a handler for `path` (such as `/varz`), replacing any earlier one. This can also replace the built-in `/`,
+    /// `/healthz` and `/metrics`.
     pub fn route(&mut self, path: &'static str, handler: Handler) {
         self.routes.insert(path, handler);
     }
 
-    /// Serves `path` as if `target` had been asked for. It is neither listed nor counted under its own name.
+    /// Makes `path` an alias of `target`. It is not listed in the index, and its requests are counted under `target`.
     pub fn alias(&mut self, path: &'static str, target: &'static str) {
         self.aliases.insert(path, target);
     }
@@ -65,13 +65,13 @@ impl Registry {
         self.health.push((name, check));
     }
 
-    /// How often each endpoint was asked for; shared with the server once it runs.
+    /// Returns the per-endpoint request counters, which the running server updates.
     #[must_use]
     pub fn request_counts(&self) -> Arc<RequestCounts> {
         Arc::clone(&self.counts)
     }
 
-    /// Who answers for a path, so that others than HTTP can ask as well. What is registered later is not known to it.
+    /// Returns the handler for `path`, for callers outside HTTP. The handler does not see later registrations.
     #[must_use]
     pub fn handler(&self, path: &str) -> Option<Handler> {
         match path {
@@ -89,7 +89,7 @@ impl Registry {
     }
 }
 
-/// Requests by endpoint since the start. Only registered paths are counted, so that its size has a bound.
+/// Request counts per endpoint since startup. Only registered paths are counted, which bounds its size.
 #[derive(Debug, Default)]
 pub struct RequestCounts(Mutex<BTreeMap<&'static str, u64>>);
 
@@ -98,7 +98,7 @@ impl RequestCounts {
         *self.0.lock().entry(path).or_default() += 1;
     }
 
-    /// Path and number of requests, of all paths that were asked for.
+    /// Returns the request count of each path that has been requested.
     #[must_use]
     pub fn snapshot(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().clone()

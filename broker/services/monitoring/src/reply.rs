@@ -1,11 +1,11 @@
-//! What an endpoint answers.
+//! Endpoint responses.
 
 use hyper::StatusCode;
 use serde::Serialize;
 
 use crate::request::BadQuery;
 
-/// An endpoint's answer.
+/// An endpoint's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// JSON text; see [`Reply::json`].
@@ -18,7 +18,7 @@ pub enum Reply {
         content_type: &'static str,
         body: String,
     },
-    /// A plain sentence.
+    /// A plain-text error message.
     Error {
         status: u16,
         message: String,
@@ -26,7 +26,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// 200 with `value` as JSON, indented by two blanks, fields in the order of the struct.
+    /// A 200 response with `value` as JSON, indented by two spaces, with fields in struct order.
     #[must_use]
     pub fn json<T: Serialize + ?Sized>(value: &T) -> Self {
         match serde_json::to_string_pretty(value) {
@@ -35,7 +35,7 @@ impl Reply {
         }
     }
 
-    /// `status` with a sentence.
+    /// A plain-text response with `status`.
     #[must_use]
     pub fn error(status: u16, message: impl Into<String>) -> Self {
         Self::Error {
@@ -44,7 +44,7 @@ impl Reply {
         }
     }
 
-    /// What nats-server answers for a path it does not know.
+    /// nats-server's response for an unknown path.
     #[must_use]
     pub fn not_found() -> Self {
         Self::error(404, "404 page not found\n")

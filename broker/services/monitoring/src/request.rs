@@ -1,21 +1,20 @@
-//! What an endpoint gets to see of a request.
+//! The parts of a request that endpoints can see.
 
 use std::str::FromStr;
 
-/// A request for one endpoint. Method, headers and body do not matter to any of them.
+/// A request to one endpoint. No endpoint needs the method, headers or body.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// The endpoint's path, without the base path of the configuration.
+    /// The endpoint's path, without the configured base path.
     pub path: String,
     pub query: Query,
 }
 
-/// The parameters behind the question mark. Of several with one name, the first counts.
+/// The query parameters. If a name is repeated, the first value wins.
 #[derive(Clone, Debug, Default)]
 pub struct Query(Vec<(String, String)>);
 
-/// A parameter that cannot be read. Its text is what nats-server answers, Go's names included, because
-/// operators' scripts match on it.
+/// An invalid parameter. The message is nats-server's, including Go's function names, because operators' scripts match on it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Error decoding {kind} for '{name}': strconv.{function}: parsing {value:?}: {problem}")]
 pub struct BadQuery {
@@ -27,13 +26,13 @@ pub struct BadQuery {
 }
 
 impl Query {
-    /// Reads `a=1&b=x%20y`.
+    /// Parses a query string such as `a=1&b=x%20y`.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         Self(form_urlencoded::parse(text.as_bytes()).into_owned().collect())
     }
 
-    /// Puts a parameter behind the others.
+    /// Appends a parameter.
     pub fn push(&mut self, name: &str, value: String) {
         self.0.push((name.to_owned(), value));
     }
@@ -45,7 +44,7 @@ impl Query {
         (!value.is_empty()).then_some(value)
     }
 
-    /// A switch: `1 t T true True TRUE` or `0 f F false False FALSE`; false when absent.
+    /// Parses a boolean: `1 t T true True TRUE` or `0 f F false False FALSE`; false when absent.
     pub fn bool(&self, name: &str) -> Result<bool, BadQuery> {
         match self.get(name) {
             None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
@@ -60,12 +59,12 @@ impl Query {
         }
     }
 
-    /// A whole number; 0 when absent.
+    /// Parses a signed integer; 0 when absent.
     pub fn int(&self, name: &str) -> Result<i64, BadQuery> {
         self.number(name, "int", "Atoi", true)
     }
 
-    /// A whole number without a sign; 0 when absent.
+    /// Parses an unsigned integer; 0 when absent.
     pub fn uint(&self, name: &str) -> Result<u64, BadQuery> {
         self.number(name, "uint64", "ParseUint", false)
     }

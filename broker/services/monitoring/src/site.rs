@@ -24,7 +24,7 @@ use crate::request::{Query, Request};
 const HEALTHZ: &str = "/healthz";
 const METRICS: &str = "/metrics";
 const ROOT: &str = "/";
-/// They never wait behind requests for other paths.
+/// Probe paths, which never wait behind requests for other paths.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
 /// Handlers by path, each with the path under which it is counted.
@@ -35,11 +35,11 @@ struct Endpoint {
     path: &'static str,
     handler: Handler,
     counts: Arc<RequestCounts>,
-    /// Shared by all endpoints of a listener except the probes.
+    /// Limits concurrent requests. Shared by all endpoints of a listener except the probes.
     turns: Arc<Semaphore>,
 }
 
-/// All endpoints, below `base_path`.
+/// Builds the monitoring port's router: all endpoints, under `base_path`.
 pub(crate) fn monitoring(registry: &Registry, base_path: &str) -> Router {
     let base_path = normalized(base_path);
     let mut routes = builtin(registry);
@@ -60,7 +60,7 @@ pub(crate) fn monitoring(registry: &Registry, base_path: &str) -> Router {
     router(registry, &base_path, routes)
 }
 
-/// Metrics and health only.
+/// Builds the metrics port's router: only metrics and health.
 pub(crate) fn metrics(registry: &Registry) -> Router {
     router(registry, "", builtin(registry))
 }
@@ -121,7 +121,7 @@ async fn refuse(method: Method) -> Response<Delivery> {
     response
 }
 
-/// `/base/` and `base` mean `/base`.
+/// Normalizes both `/base/` and `base` to `/base`.
 fn normalized(base_path: &str) -> String {
     match base_path.trim_matches('/') {
         "" => String::new(),
@@ -147,8 +147,8 @@ fn respond(reply: Reply, turn: Option<OwnedSemaphorePermit>) -> Response<Deliver
     response
 }
 
-/// A response's body, handed out in pieces. It keeps its request's turn until the last piece is taken, so that
-/// answers waiting for slow readers count as requests under way.
+/// A response body that is emitted in chunks. It holds the request's permit until it is dropped, so that responses to slow
+/// readers count as requests in progress.
 struct Delivery {
     rest: Bytes,
     _turn: Option<OwnedSemaphorePermit>,

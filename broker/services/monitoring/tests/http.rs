@@ -1,4 +1,4 @@
-//! The monitoring server over real sockets.
+//! Tests of the monitoring server over real sockets.
 
 #![allow(clippy::unwrap_used)]
 
@@ -71,7 +71,7 @@ async fn start(config: AdminConfig, registry: Registry) -> (Serving, SocketAddr)
 async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, request: &str) -> String {
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
-    // A TLS peer may close without saying so.
+    // A TLS peer may close without `close_notify`, which is a read error.
     let _ = stream.read_to_end(&mut answer).await;
     String::from_utf8(answer).unwrap()
 }
@@ -269,7 +269,7 @@ async fn a_head_beyond_the_bound_is_refused() {
     let _ = writing.await;
 }
 
-// Time is paused in the tests below: it jumps to the next timer whenever every task waits.
+// The tests below run with paused time, which jumps to the next timer whenever all tasks are idle.
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_says_nothing_is_cut() {
@@ -326,7 +326,7 @@ async fn a_slow_reader_is_cut_and_gives_its_turn_back() {
 
 async fn assert_closed(mut stream: TcpStream) {
     let mut rest = Vec::new();
-    // Closed or reset: both end the reading.
+    // Either a close or a reset ends the read.
     let _ = stream.read_to_end(&mut rest).await;
     assert!(rest.is_empty() || rest.starts_with(b"HTTP/1.1 408"), "{rest:?}");
 }
@@ -371,7 +371,7 @@ async fn all_addresses_are_those_of_both_families() {
     let (_serving, addr) = start(config, registry()).await;
     assert_eq!(addr.ip().to_string(), "0.0.0.0");
     TcpStream::connect(("127.0.0.1", addr.port())).await.unwrap();
-    // Where there is IPv6.
+    // Only if IPv6 is available.
     if TcpListener::bind("[::1]:0").await.is_ok() {
         TcpStream::connect(("::1", addr.port())).await.unwrap();
     }

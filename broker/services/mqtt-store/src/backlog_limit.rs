@@ -1,4 +1,4 @@
-//! The limit of what waits for a client that is away: the oldest messages go.
+//! Enforces the backlog limits of offline sessions by skipping their oldest messages.
 
 use std::sync::atomic::Ordering;
 
@@ -10,12 +10,13 @@ use crate::record::Record;
 use crate::store::{MESSAGES, Shelf, Store};
 
 impl Store {
-    /// Has a session go on where no more messages wait for it than may. `end`: the last sequence. Returns whether it loses any.
+    /// Advances a session's cursor until its backlog is within the limits. `end` is the stream's last sequence. Returns whether
+    /// any messages were dropped.
     pub(crate) async fn shorten(&self, account: &str, record: &mut Record, end: u64) -> Result<bool, Error> {
         let lost = self.pass_messages(account, record, end).await? + self.pass_bytes(account, record).await?;
         if lost > 0 {
             let before = self.overflowed.fetch_add(lost, Ordering::Relaxed);
-            // Ever more seldom: many sessions may be full for long.
+            // Log only when the total doubles, since many sessions may stay full for a long time.
             if before.checked_ilog2() < (before + lost).checked_ilog2() {
                 tracing::warn!(
                     account,
@@ -28,7 +29,7 @@ impl Store {
         Ok(lost > 0)
     }
 
-    /// Passes over what takes too many bytes. Returns how many messages that were.
+    /// Skips the messages in excess of the byte limit, and returns their number.
     async fn pass_bytes(&self, account: &str, record: &mut Record) -> Result<u64, Error> {
         let most = self.max_waiting_bytes.load(Ordering::Relaxed);
         if most == 0 || record.stored_filters().next().is_none() {
@@ -47,7 +48,7 @@ impl Store {
         Ok(lost)
     }
 
-    /// The same for too many messages.
+    /// Skips the messages in excess of the count limit, and returns their number.
     async fn pass_messages(&self, account: &str, record: &mut Record, end: u64) -> Result<u64, Error> {
         let most = self.max_waiting.load(Ordering::Relaxed);
         if most == 0 || (end + 1).saturating_sub(record.cursor) <= most {
@@ -58,7 +59,7 @@ impl Store {
         if all <= most {
             return Ok(0);
         }
-        // From the first on there are too many, from the second on there are not.
+        // Binary search: the backlog from `over_limit` on is too large, and from `within_limit` on it is not.
         let (mut many, mut few) = (record.cursor, end + 1);
         while few - many > 1 {
             let middle = many + (few - many) / 2;
@@ -71,7 +72,7 @@ impl Store {
         Ok(all - most)
     }
 
-    /// The same for a client that comes back. Where messages can not be counted, all come.
+    /// Limits the backlog of a session that is being resumed. If it cannot be counted, all of it is delivered.
     pub(crate) async fn shorten_now(&self, account: &str, record: &mut Record) {
         if self.max_waiting.load(Ordering::Relaxed) == 0
             && self.max_waiting_bytes.load(Ordering::Relaxed) == 0
@@ -79,19 +80,19 @@ impl Store {
             return;
         }
         if let Ok(end) = self.end_of(account, &MESSAGES).await {
-            // More come where this fails.
+            // On failure, the client just receives more messages than the limit.
             let _ = self.shorten(account, record, end).await;
         }
     }
 
-    /// The same for the offline session whose row has the sequence `seq`.
+    /// Limits the backlog of the offline session whose row has the sequence `seq`, and saves it.
     pub(crate) async fn shorten_kept(&self, shelf: &Shelf, seq: u64, end: u64) -> Result<(), Error> {
         let account = &*shelf.account.name;
         if let Some((stored, mut record)) = self.session_at(account, seq).await?
             && self.shorten(account, &mut record, end).await?
         {
             match self.rewrite(shelf, (&stored.subject, seq), &record).await {
-                // A client that has come back meanwhile goes on as it is.
+                // A client that has reconnected meanwhile keeps its record.
                 Ok(_) | Err(Error::WrongLastSequence { .. }) => {}
                 Err(error) => return Err(error),
             }

@@ -1,5 +1,5 @@
 //! The rows that assign a QoS 2 message of a shared subscription to one session. The frontend writes them.
 
-/// Without the stream's prefix. No client can subscribe to it.
+/// The subject of claims, without the stream's prefix. No client can subscribe to it.
 pub const SUBJECT: &str = "$MQTT.claim";
 pub const ID_PREFIX: &str = "mqtt-claim/";

@@ -1,8 +1,7 @@
-//! What becomes of sessions without their clients: wills and expiry.
+//! Publishes the wills of disconnected clients, and expires their sessions.
 //!
-//! One node looks after an account's sessions, the one that leads their stream. Each process with clients says now and then that
-//! it lives, in the same stream: where that ends, its clients have `mqtt.return_grace` to come back by another node before their
-//! wills go out.
+//! The leader of an account's session stream does this. Each process with clients writes periodic heartbeats to the same stream.
+//! If they stop, its clients have `mqtt.return_grace` to reconnect to another node before their wills are published.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -22,12 +21,13 @@ use crate::record::Record;
 use crate::store::{Shelf, Store};
 use crate::will::Will;
 
-/// Stored wills that are published at once. The others wait for the next pass.
+/// Maximum number of stored wills being published at once. The others wait for the next pass.
 const MAX_WILLS: usize = 4_096;
-/// Below the prefix of sessions: one token more than any of them has.
+/// Subject prefix of heartbeats. It is under the sessions' prefix, but has one more token than any session's subject.
 const NODES: &str = "$MQTT.sess.node.";
 
-/// Says for as long as there are clients' streams that this process lives, however long looks take.
+/// Writes this process's heartbeats until the store or the account's streams are dropped. It is a separate task, so that slow
+/// maintenance cannot delay them.
 pub(crate) async fn live(store: Weak<Store>, shelf: Weak<Shelf>) {
     loop {
         let pause = {
@@ -38,7 +38,7 @@ pub(crate) async fn live(store: Weak<Store>, shelf: Weak<Shelf>) {
                 let account = &*shelf.account.name;
                 tracing::debug!(account, "failed to store this node's MQTT heartbeat: {error}");
             }
-            // Who does not say in time that it lives counts as gone.
+            // A process whose heartbeat is late counts as failed.
             store.tick()
         };
         tokio::time::sleep(pause).await;
@@ -46,8 +46,8 @@ pub(crate) async fn live(store: Weak<Store>, shelf: Weak<Shelf>) {
 }
 
 impl Store {
-    /// Reviews the sessions whose deadline has passed or whose process has failed. The index must be older than this call: the
-    /// process of a later record may not be counted as living yet.
+    /// Reviews the sessions whose deadline has passed or whose process has failed. The index must be older than this call, since
+    /// the process of a later record may not count as alive yet.
     pub(super) async fn review_due(
         self: &Arc<Self>,
         shelf: &Arc<Shelf>,
@@ -76,7 +76,7 @@ impl Store {
         result
     }
 
-    /// Says that this process lives. Before it has, its clients count as gone.
+    /// Writes this process's heartbeat. Until the first one, its clients count as disconnected.
     pub(crate) async fn say_alive(&self, sessions: &StreamRef) -> Result<(), Error> {
         let subject = format!("{NODES}{:016x}", self.start);
         let alive = (&b""[..], &b""[..]);
@@ -85,7 +85,8 @@ impl Store {
             .map(drop)
     }
 
-    /// Processes that have said lately that they live. `None`: none can, and who is silent is not gone for that.
+    /// Returns the processes with a recent heartbeat, and deletes the heartbeats of the others. `None` if heartbeats cannot be
+    /// written, in which case a missing one does not imply a failure.
     async fn living(&self, shelf: &Shelf, heard_since_ms: &mut u64) -> Result<Option<HashSet<u64>>, Error> {
         let account = &*shelf.account.name;
         let is_heard = self.say_alive(&shelf.sessions).await.is_ok();
@@ -97,7 +98,7 @@ impl Store {
         }
         let heard_since_ns = *heard_since_ms * 1_000_000;
         let said = self.last_of_each(account, &format!("{NODES}*")).await?;
-        // A process may have lived for a third of the time since it said so last.
+        // Heartbeats are a third of the grace period apart, so a process may have outlived its last one by that much.
         let grace_ms = self.grace_ms.load(Ordering::Relaxed) / 3 * 4;
         let since_ns = now_ms().saturating_sub(grace_ms) * 1_000_000;
         let mut living = HashSet::from([self.start]);
@@ -119,7 +120,8 @@ impl Store {
         Ok(Some(living))
     }
 
-    /// Does what is due for a session whose client is gone. `living` is as [`Store::living`] says.
+    /// Publishes the will of a disconnected session, or expires it, if that is due. `living` comes from
+    /// [`Store::live_processes`].
     async fn review(
         self: &Arc<Self>,
         shelf: &Arc<Shelf>,
@@ -147,7 +149,7 @@ impl Store {
         }
         let away_ms = now_ms().saturating_sub(record.detached_ms);
         let is_over = record.expiry_s != u32::MAX && away_ms >= u64::from(record.expiry_s) * 1_000;
-        // Where nothing can be written, something can still be removed.
+        // While writes fail, expired sessions can still be deleted.
         if living.is_none() && !is_over {
             return;
         }
@@ -171,7 +173,7 @@ impl Store {
         let key = (shelf.sessions.id(), stored.seq);
         let mut wills = self.wills.lock();
         if wills.len() < MAX_WILLS && wills.insert(key) {
-            // An unavailable destination must not hold up other sessions.
+            // Publish in a separate task, so that an unavailable destination does not hold up other sessions.
             let (store, shelf, stored) = (Arc::clone(self), Arc::clone(shelf), stored.clone());
             self.runtime.spawn(async move {
                 if store.announce_stored(&shelf, &stored, &original).await {
@@ -182,7 +184,7 @@ impl Store {
         }
     }
 
-    /// Removes a reviewed session if it is over, and otherwise updates its record.
+    /// Deletes a reviewed session if it has expired, and otherwise updates its record.
     async fn conclude(&self, shelf: &Shelf, stored: &StoredMessage, record: &Record, is_over: bool) {
         let account = &*shelf.account.name;
         if is_over {
@@ -194,7 +196,7 @@ impl Store {
         }
     }
 
-    /// Writes a session's record anew, unless it has changed since it was read.
+    /// Overwrites a session's record, unless it has changed since it was read.
     pub async fn rewrite(
         &self,
         shelf: &Shelf,
@@ -211,7 +213,7 @@ impl Store {
             .seq)
     }
 
-    /// Looks at one session when its will or its end is due.
+    /// Reviews one session after a delay, when its will or expiry is due.
     pub async fn review_after(self: Arc<Self>, shelf: Arc<Shelf>, subject: Vec<u8>, after: Duration) {
         tokio::time::sleep(after).await;
         let filter = String::from_utf8_lossy(&subject);

@@ -10,13 +10,13 @@ use crate::Connections;
 use crate::message::Message;
 use crate::store::{MESSAGES, Shelf, Store};
 
-/// Messages that go to the workers together, at most.
+/// Maximum number of messages sent to the workers at once.
 const BATCH: usize = 1_024;
 
-/// Until a replica that was not there is asked for again.
+/// Delay before reopening the stream when its replica is unavailable.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Reads the stream for as long as there is a store.
+/// Reads the stream until the store is dropped or the stream is deleted.
 pub(crate) async fn run(store: Weak<Store>, shelf: Arc<Shelf>, mut from: u64) {
     let account = shelf.account.name.clone();
     loop {
@@ -26,13 +26,13 @@ pub(crate) async fn run(store: Weak<Store>, shelf: Arc<Shelf>, mut from: u64) {
         let growing = MESSAGES.schema().watch(&strong.streams, &account, from);
         drop(strong);
         if let Err(Error::StreamNotFound) = growing {
-            // Somebody has deleted it: the next client has another one made.
+            // The stream was deleted. The next client to connect creates it again.
             if let Some(store) = store.upgrade() {
                 store.forget_shelf(&account);
             }
             return;
         }
-        // The stream may be a new one in the place of a longer one.
+        // Reset the workers' positions, since this stream may have replaced a longer one.
         hand_to_all(&node, connections, &shelf, Arc::default(), from).await;
         if let Ok(mut growing) = growing {
             while let Ok(stored) = growing.next(BATCH).await {
@@ -48,7 +48,7 @@ pub(crate) async fn run(store: Weak<Store>, shelf: Arc<Shelf>, mut from: u64) {
     }
 }
 
-/// Returns when all workers have these messages.
+/// Offers messages to all workers, and waits until each has handled them.
 async fn hand_to_all(
     node: &Node,
     connections: &'static dyn Connections,

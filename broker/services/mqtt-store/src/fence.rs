@@ -1,7 +1,7 @@
-//! Fencing a connection whose node did not hand its session over, because it is paused or cut off.
+//! Fences a connection whose node did not hand over its session, because the node is paused or partitioned.
 //!
-//! The connection's retained values, including its will, are written on the condition that its fence does not exist. The fence is
-//! an empty row in the same stream, which subscribers skip like any deleted value. It needs format 5.
+//! The connection's retained values, including its will, are written on the condition that its fence does not exist. The fence
+//! is an empty row in the same stream, which subscribers skip like any deleted value. It needs format 5.
 
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ use crate::needs::{Need, Needs};
 use crate::record::Record;
 use crate::store::{MESSAGES, SESSIONS, Store};
 
-/// Rows that are checked for removal at once.
+/// Number of rows checked for removal at once.
 const STEP: usize = 1_024;
 /// An index that cannot be checked for removals is rebuilt after this time per row, which bounds its share of the CPU.
 const LIFETIME_PER_ROW: Duration = Duration::from_millis(1);
@@ -30,7 +30,7 @@ type Key = [u64; 2];
 #[derive(Default)]
 struct Row {
     key: Key,
-    /// As [`Record::attached`].
+    /// As [`Record::attached_process`].
     process: u64,
     /// When an offline session's will or expiry is due.
     due_ms: u64,
@@ -41,21 +41,22 @@ struct Row {
 
 #[derive(Default)]
 pub(crate) struct Index {
-    /// The stream, and when loading it began.
+    /// The indexed stream, and the time at which loading it began.
     source: Option<(StreamId, Instant)>,
     /// Rows below this sequence have been read.
     pub(super) position: u64,
-    /// Changes whenever the needs may have.
+    /// Incremented whenever the needs may have changed.
     pub(super) version: u64,
-    /// The stream has rows that could not be read.
+    /// Whether the stream has rows that could not be read.
     pub(super) has_gaps: bool,
     pub(super) needs: Needs,
-    /// Includes rows that are not sessions, so that their number equals the stream's. Boxed because the nodes stay half empty.
+    /// Includes rows that are not sessions, so that their number equals the stream's. Boxed because B-tree nodes stay half
+    /// empty.
     rows: BTreeMap<u64, Box<Row>>,
     by_key: HashMap<Key, u64>,
     /// The deadline and row of each offline session.
     deadlines: BTreeSet<(u64, u64)>,
-    /// The process and row of each other session.
+    /// The process and row of each attached session.
     attached: BTreeSet<(u64, u64)>,
     members: BTreeSet<(Box<str>, bool, u64)>,
     /// By row: unacknowledged messages whose subjects have not been looked up.
@@ -86,7 +87,7 @@ impl Index {
         self.read(table).await?;
         if sees_removals && self.drop_removed(store, account).await? {
             self.journals.forget_removed(|seq| self.rows.contains_key(&seq));
-            // Some were not removed, but replaced since the read.
+            // Some missing rows were replaced since the read, rather than removed.
             self.read(table).await?;
         }
         match streams.find(account, SESSIONS.name)?.id() == stream {
@@ -126,8 +127,8 @@ impl Index {
         }
     }
 
-    /// Removals leave no row. While the stream has fewer rows than the index, this checks the due ones, and then the newest.
-    /// Returns whether it dropped any.
+    /// Drops the rows that were removed from the stream, which leave no trace there. While the stream has fewer rows than the
+    /// index, checks the due ones and then the newest. Returns whether it dropped any.
     async fn drop_removed(&mut self, store: &Store, account: &str) -> Result<bool, Error> {
         let (before, mut below) = (self.rows.len(), self.position);
         let mut seqs: Vec<u64> = self.due(now_ms()).take(STEP).collect();
@@ -256,8 +257,8 @@ impl Index {
         self.deadlines.len()
     }
 
-    /// Whether the row is an offline session for which messages can wait. A due one is excluded: rewriting its row while its will
-    /// is being published would publish the will again.
+    /// Whether the row is an offline session that can have a backlog. A due one is excluded: rewriting its row while its will is
+    /// being published would publish the will again.
     pub(super) fn may_shorten(&self, seq: u64) -> bool {
         self.rows
             .get(&seq)
@@ -272,7 +273,7 @@ impl Index {
         self.deadlines.range(..=(now_ms, u64::MAX)).map(|(_, seq)| *seq)
     }
 
-    /// The sessions that are attached to other processes than these.
+    /// The sessions attached to processes that are not in `living`.
     pub(super) fn orphans(&self, living: &HashSet<u64>) -> Vec<u64> {
         let (mut orphans, mut from) = (Vec::new(), (0, 0));
         while let Some(&(process, seq)) = self.attached.range(from..).next() {
@@ -300,7 +301,7 @@ fn due_ms(record: &Record) -> u64 {
         .as_ref()
         .map_or(record.expiry_s, |will| will.delay_s.min(record.expiry_s));
     match after_s {
-        // Even if the writer's clock is ahead.
+        // Due immediately, even if the writer's clock is ahead.
         0 => 0,
         _ => record.detached_ms.saturating_add(u64::from(after_s) * 1_000),
     }

@@ -1,10 +1,11 @@
-//! The subscriptions of a large connected session, stored incrementally. It needs format 5.
+//! Incremental storage of a connected session's subscriptions, if they are many. It needs format 5.
 //!
-//! The session's row becomes a *head*: the record without subscriptions, their latest changes, and a link to a chain of immutable
-//! *segments* with the earlier changes. Writing that row remains the only commit point. A segment repeats what a committed row holds
-//! and is linked only once it is committed too, so a crash or takeover in between loses nothing.
+//! The session's row becomes a *head*: the record without subscriptions, their latest changes, and a link to a chain of
+//! immutable *segments* with the earlier changes. Writing that row remains the only commit point. A segment repeats what a
+//! committed row holds and is linked only once it is committed too, so a crash or takeover in between loses nothing.
 //!
-//! Readers get a whole record from [`get`] or [`resolve`]. Only the connection writes heads; any other write ends the journal.
+//! Readers get a complete record from [`get`] or [`resolve`]. Only the connection writes heads; any other write ends the
+//! journal.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -17,14 +18,14 @@ use crate::record::{Record, number, text};
 use crate::store::{SESSIONS, session_subject};
 use crate::subscription::Options;
 
-/// Followed by the journal's ID, the previous segment's sequence and the session's token.
+/// Subject prefix of segments. The journal's ID, the previous segment's sequence and the session's token follow.
 const PREFIX: &str = "$MQTT.sess.journal.";
-/// First bytes of rows. That of a whole record is 1.
+/// The first byte of a row identifies its type. A complete record starts with 1.
 const HEAD: u8 = 2;
 const SEGMENT: u8 = 3;
-/// Subscriptions of this size start a journal.
+/// A journal starts when the subscriptions reach this size.
 const START_BYTES: usize = 4 << 10;
-/// Changes of this size move from the head to a segment.
+/// The head's changes move to a segment when they reach this size.
 const SEGMENT_BYTES: usize = 1 << 10;
 /// Approximate size of a change without its filter.
 const CHANGE_BYTES: usize = 4;
@@ -34,9 +35,9 @@ type Change = (Box<str>, Option<Options>);
 
 #[derive(Clone, Copy, Default)]
 struct Link {
-    /// The journal's ID: the sequence of the whole record that its first segment repeats.
+    /// The journal's ID: the sequence of the complete record that its first segment repeats.
     id: u64,
-    /// The sequence of a segment; 0: none.
+    /// The sequence of a segment, or 0 if there is none.
     seq: u64,
 }
 
@@ -92,7 +93,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// The connection's side. Dropping it is safe: the next row is then a whole record.
+/// The writing connection's journal state. Dropping it is safe: the next row is then a complete record.
 #[derive(Default)]
 pub struct Journal {
     last: Link,
@@ -131,7 +132,7 @@ impl Journal {
     }
 }
 
-/// Takes the outcome of the write in flight. Returns false if that was not a segment.
+/// Handles the outcome of the write in flight. Returns false if that write was not a segment.
 pub fn written(slot: &mut Option<Box<Journal>>, result: &Result<u64, Error>) -> bool {
     let Some(journal) = slot.as_mut().filter(|journal| journal.is_writing) else {
         return false;
@@ -151,7 +152,7 @@ pub struct Subscriber<'a> {
     pub expiry_s: u32,
 }
 
-/// The next row of a connected session. `record` has no subscriptions yet.
+/// Encodes the next row of a connected session. `record` must not contain the subscriptions yet.
 pub fn encode_row(
     slot: &mut Option<Box<Journal>>,
     client: &Subscriber<'_>,
@@ -159,7 +160,7 @@ pub fn encode_row(
     has_format_5: bool,
 ) -> Vec<u8> {
     let is_stored = |options: &Options| client.expiry_s > 0 || options.qos != QoS::AtMostOnce;
-    // Starting over once most of it is obsolete bounds its size, at a constant amortized cost.
+    // Restart the journal once most of it is obsolete. That bounds its size at a constant amortized cost.
     slot.take_if(|journal| journal.bytes > 2 * client.filter_cost);
     let Some(journal) = slot else {
         let stored = client
@@ -207,7 +208,7 @@ fn size<T>(filters: &[(Box<str>, T)]) -> usize {
         .sum()
 }
 
-/// A session's current row, with a whole record.
+/// A session's current row, with a complete record.
 pub async fn get(sessions: Table<'_>, subject: &str) -> Result<Option<StoredMessage>, Error> {
     match sessions.get(subject).await? {
         Some(row) => resolve(sessions, row).await,
@@ -215,7 +216,8 @@ pub async fn get(sessions: Table<'_>, subject: &str) -> Result<Option<StoredMess
     }
 }
 
-/// Turns a head into a whole record, and leaves other rows unchanged. If its journal has ended meanwhile, returns the current row.
+/// Turns a head into a complete record, and leaves other rows unchanged. If its journal has ended meanwhile, returns the current
+/// row.
 pub(crate) async fn resolve(
     sessions: Table<'_>,
     mut row: StoredMessage,
@@ -270,7 +272,7 @@ async fn read_chain(
                 (link, is_fresh) = (segment.link, false);
             }
             _ if is_fresh => return Ok(false),
-            // The head may have come from another replica.
+            // The head may have come from a replica that is further ahead, so retry with a fresh read.
             _ => is_fresh = true,
         }
         tokio::task::coop::consume_budget().await;
@@ -341,7 +343,8 @@ impl Collector {
         self.journals.retain(|_, journal| has_row(journal.segment_seq));
     }
 
-    /// A journal is linked by the row after the one that it repeats and by all rows until it ends, so an ended one stays unused.
+    /// Deletes the segments of ended journals. A journal is linked by every row from its start to its end, so one that the
+    /// current row does not use is never used again.
     pub(crate) async fn purge(
         &mut self,
         sessions: Table<'_>,

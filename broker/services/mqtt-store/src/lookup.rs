@@ -1,4 +1,4 @@
-//! What the front looks up in its streams: sessions, retained messages, and what sessions have missed.
+//! Reads from the frontend's streams: sessions, retained messages and backlogs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::record::{Open, Record};
 use crate::remote::{Question, index_of};
 use crate::store::{Kept, Known, MESSAGES, RETAINED, SESSIONS, Shelf, Store, session_subject};
 
-/// How long a session that is being written is waited for, and time between two looks.
+/// Time limit and poll interval for waiting on the final writes of a client's previous connection.
 const PATIENCE: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -25,7 +25,7 @@ impl Store {
         self.parting().contains_key(&key)
     }
 
-    /// What is kept of a client; `None`: nothing.
+    /// Loads a client's stored session and its unacknowledged messages.
     pub(crate) async fn known(&self, shelf: &Shelf, client_id: &str) -> Result<Option<Known>, Error> {
         let account = &*shelf.account.name;
         let subject = session_subject(client_id);
@@ -33,20 +33,20 @@ impl Store {
         while self.is_parting(shelf, client_id) && Instant::now() < until {
             tokio::time::sleep(PAUSE).await;
         }
-        // What this node has just written for the client comes first.
+        // Wait for this node's pending writes of the session.
         self.streams.settle(account, SESSIONS.name).await;
         let filter = String::from_utf8_lossy(&subject);
         let Some(stored) = journal::get(self.table(account, &SESSIONS), &filter).await? else {
             return Ok(None);
         };
         let Some(record) = Record::decode(&stored.payload) else {
-            // A newer version has written it: its client begins anew.
+            // A newer version wrote the record, so the client gets a clean session.
             self.forget(account, stored.seq).await;
             return Ok(None);
         };
         let mut open = Vec::new();
         for delivery in &record.open {
-            // Of one that the client has, only the packet id is left.
+            // After PUBREC, only the packet ID is needed.
             let message = match delivery.is_released {
                 true => None,
                 false => self.message(account, delivery.seq).await?,
@@ -81,7 +81,8 @@ impl Store {
     pub async fn message(&self, account: &str, seq: u64) -> Result<Option<Message>, Error> {
         let is_retained = seq & OF_RETAINED != 0;
         let kept = if is_retained { &RETAINED } else { &MESSAGES };
-        // What is not there may still be on its way to this replica: the session's record came by another group.
+        // A missing message may not have reached this replica yet, since the session's record is in another group. Retry with a
+        // fresh read.
         for is_fresh in [false, true] {
             let look = Query {
                 from: seq & !(OF_RETAINED | OF_SHARED),
@@ -100,8 +101,8 @@ impl Store {
         Ok(None)
     }
 
-    /// The retained messages that match, as they stand after all that was acknowledged before this call; or the next ones of
-    /// them, where `so_far` was read.
+    /// Reads a page of the matching retained messages, including all that were acknowledged before this call. Continues after
+    /// `previous_page` if given.
     pub async fn retained(
         &self,
         shelf: &Shelf,
@@ -110,7 +111,7 @@ impl Store {
     ) -> Result<(Vec<Message>, Page), Error> {
         let account = &*shelf.account.name;
         if so_far.is_none() {
-            // Those of QoS 0 that came in here before are among them as well.
+            // Include the QoS 0 retained messages that this node has already submitted.
             self.streams.settle(account, RETAINED.name).await;
         }
         let look = Query {
@@ -133,7 +134,7 @@ impl Store {
         Ok((found, piece))
     }
 
-    /// Up to `most` messages that match from `from` on, and where to go on.
+    /// Reads up to `max` matching messages from sequence `from` on. Also returns the sequence to continue at.
     pub async fn messages(
         &self,
         shelf: &Shelf,
@@ -153,7 +154,7 @@ impl Store {
         Ok((found.collect(), piece.next))
     }
 
-    /// All that is in the stream of sessions: their records, and notes without a payload.
+    /// Scans the whole session stream: records, and empty rows such as heartbeats.
     pub(crate) fn sessions<'a>(&'a self, account: &'a str) -> Scan<'a> {
         self.table(account, &SESSIONS).scan(None)
     }
@@ -168,7 +169,7 @@ impl Store {
         Ok(false)
     }
 
-    /// What is in the stream of sessions for a few subjects. Of one that comes twice the later one counts.
+    /// Reads the session stream's rows that match `filter`. If a subject appears twice, the later row is the current one.
     pub(crate) async fn last_of_each(
         &self,
         account: &str,
@@ -177,12 +178,12 @@ impl Store {
         self.table(account, &SESSIONS).scan(Some(filter)).collect().await
     }
 
-    /// Removes a session's record, unless there is a newer one.
+    /// Deletes a row of the session stream by sequence, so that a newer record is unaffected.
     pub(crate) async fn forget(&self, account: &str, seq: u64) {
         self.remove(account, &SESSIONS, seq).await;
     }
 
-    /// Removes a message of one of the front's streams.
+    /// Deletes a message from one of the frontend's streams. A failure is only logged.
     pub async fn remove(&self, account: &str, kept: &Kept, seq: u64) {
         if let Err(error) = self.try_remove(account, kept, seq).await {
             tracing::debug!(

@@ -15,7 +15,7 @@ use crate::store::{MESSAGES, SESSIONS, Shelf, Store};
 
 const FIRST_TICK: Duration = Duration::from_secs(1);
 const MAX_TICK: Duration = Duration::from_secs(5);
-/// Writes in flight.
+/// Maximum number of concurrent writes.
 pub(super) const CONCURRENCY: usize = 128;
 
 #[derive(Default)]
@@ -23,11 +23,11 @@ struct Maintenance {
     index: Index,
     retention: Retention,
     empty_groups: HashSet<Box<str>>,
-    /// Since when heartbeats could be stored here, in milliseconds since the Unix epoch; 0: this node did not lead.
+    /// Unix time in milliseconds since which this leader has been able to write heartbeats. 0 if this node was not the leader.
     heard_since_ms: u64,
 }
 
-/// Runs until the shelf is replaced or the store is closed.
+/// Runs until the account's streams are reopened or the store is dropped.
 pub(super) async fn run(store: Weak<Store>, shelf: Weak<Shelf>) {
     let (mut maintenance, mut pause) = (Maintenance::default(), FIRST_TICK);
     loop {

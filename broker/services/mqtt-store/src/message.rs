@@ -1,4 +1,4 @@
-//! A stored message, as all sessions of a node get it.
+//! A stored message, decoded once and shared by all sessions on a node.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,13 +10,13 @@ use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::StoredMessage;
 use wire_mqtt::QoS;
 
-/// Sequences of retained messages have this bit: they are of another stream.
+/// Flag in the sequence of a retained message, which comes from a different stream.
 pub const OF_RETAINED: u64 = 1 << 63;
 
-/// And those that came by a shared subscription have this one: they are in no order with the others.
+/// Flag in the sequence of a shared subscription's message, which is not ordered with the others.
 pub const OF_SHARED: u64 = 1 << 62;
 
-/// The session gets it by its place in the log.
+/// Whether the sequence is unflagged, so that the session's cursor in the message stream covers it.
 #[inline]
 pub fn is_of_log(seq: u64) -> bool {
     seq & (OF_RETAINED | OF_SHARED) == 0
@@ -25,25 +25,25 @@ pub fn is_of_log(seq: u64) -> bool {
 #[derive(Debug)]
 pub struct Message {
     pub seq: u64,
-    /// Without what the stream puts before it.
+    /// The subject without the stream's prefix.
     pub subject: Box<[u8]>,
-    /// Empty if the subject has none.
+    /// Empty if the subject has no valid topic.
     pub topic: Box<[u8]>,
     pub qos: QoS,
-    /// It was published as a retained one.
+    /// Whether it was published with the retain flag.
     pub was_retained: bool,
-    /// It comes from the retained messages.
+    /// Whether it comes from the retained message stream.
     pub is_retained: bool,
-    /// The mark of the client that published it, if that matters.
+    /// The publisher's mark, if it was recorded for `no_local`.
     pub publisher: Option<u32>,
-    /// The subject of the response topic.
+    /// The response topic, as a subject.
     pub reply: Option<Vec<u8>>,
     pub expires_at_ms: Option<u64>,
     pub properties: Vec<u8>,
     pub payload: Bytes,
 }
 
-/// Why a client is not sent a message.
+/// The reason that a message cannot be sent to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Undeliverable {
     Denied,
@@ -52,7 +52,7 @@ pub enum Undeliverable {
 }
 
 impl Message {
-    /// `prefix` stands before the subject in the stream.
+    /// Decodes a stored message. `prefix` is the stream's subject prefix.
     pub fn new(stored: &StoredMessage, prefix: &str, is_retained: bool) -> Self {
         let subject = stored.subject.get(prefix.len()..).unwrap_or_default();
         let decoded = mqtt::decode(&stored.headers, b"");

@@ -1,4 +1,4 @@
-//! From which sequence on each subject's messages are needed.
+//! Tracks, for each subject, the lowest sequence that a session or group still needs.
 //!
 //! To keep a million sessions small, a filter is stored as the positions of its wildcards and a hash of its other tokens. A
 //! collision can only keep a message longer.
@@ -21,7 +21,7 @@ struct Shape {
     /// Tokens before any `>`.
     len: u8,
     has_tail: bool,
-    /// It does not match subjects that start with `$`.
+    /// Whether subjects that start with `$` are excluded.
     skips_system: bool,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Pattern {
     hash: u64,
 }
 
-/// The matching messages from `floor` on must stay.
+/// A requirement to keep the matching messages from `floor` on.
 #[derive(Clone, Copy)]
 pub(super) struct Need {
     pattern: Pattern,
@@ -74,7 +74,7 @@ impl Need {
     pub(super) fn of_session(record: &Record) -> Vec<Self> {
         let open = || record.open.iter().map(|open| open.seq);
         let floor = open().filter(|seq| is_of_log(*seq)).fold(record.cursor, u64::min);
-        // What a group's consumer gave to the session for good.
+        // The oldest shared delivery that has passed from its group to this session.
         let shared_floor = open()
             .filter(|seq| seq & OF_SHARED != 0)
             .min()
@@ -101,7 +101,7 @@ impl Need {
         needs
     }
 
-    /// `skips_parent`: no member of a group on `a/#` may receive `a`.
+    /// The needs of a shared subscription. With `skips_parent`, no member of a group on `a/#` may receive `a`.
     pub(super) fn of_group(filter: &str, floor: u64, skips_parent: bool) -> Vec<Self> {
         let mut filters = Subjects::of(filter, usize::MAX).map_or_else(Vec::new, |subjects| subjects.filters);
         if skips_parent {

@@ -1,4 +1,4 @@
-//! Who waits for what becomes of publishes to streams.
+//! Routes the stream service's events to the connections and tasks that wait for them.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,24 +16,24 @@ use crate::Connections;
 use crate::route::SessionRoutes;
 use crate::store::Store;
 
-/// What a connection waits for.
+/// The type of write that a ticket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A stream takes a message that the client published; with its number.
+    /// A client's publish to its durable destinations.
     Inbound,
     /// The session's record.
     Record,
-    /// An empty message in the place of a retained one; it goes as well.
+    /// The tombstone of a retained message, which is itself deleted once stored.
     Cleared,
     /// A retained message.
     Retained,
 }
 
-/// Comes back with the outcome of a publish.
+/// Accompanies a stream publish and identifies the recipient of its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     pub worker: u16,
-    /// 0: a task of this node waits, whose number this is.
+    /// 0 if a task is waiting rather than a connection. `number` then identifies the task.
     pub conn: u64,
     pub kind: Kind,
     pub number: u64,
@@ -68,10 +68,10 @@ impl Ticket {
     }
 }
 
-/// What a connection is told.
+/// A ticket, with the stored sequence or the error.
 pub type Told = (Ticket, Result<u64, Error>);
 
-/// Takes outcomes to whoever waits for them.
+/// Dispatches publish outcomes by ticket, and other stream events of this frontend.
 pub struct Tickets {
     pub(crate) node: Arc<Node>,
     tasks: Mutex<HashMap<u64, oneshot::Sender<Result<Stored, Error>>>>,
@@ -93,25 +93,25 @@ impl Tickets {
         })
     }
 
-    /// What streams say concerns this store from now on.
+    /// Connects the dispatcher to its store.
     pub(crate) fn serve(&self, store: &Arc<Store>) {
-        // There is one for each start of streams.
+        // Each start of the stream service creates a new dispatcher, so this is set only once.
         let _ = self.store.set(Arc::downgrade(store));
         self.routes.open(store);
     }
 
-    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    /// See [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed).
     pub fn stream_changed(&self, stream: &StreamRef, exists: bool) {
         self.routes.stream_changed(stream, exists);
     }
 
-    /// What other nodes ask this front.
+    /// Handles a request from another node's MQTT frontend.
     pub fn asked(&self, question: Bytes) -> Asked {
         let store = self.store.get().and_then(Weak::upgrade);
         Box::pin(async move { store?.answer(question).await })
     }
 
-    /// A ticket for the calling task, and where its outcome comes.
+    /// Issues a ticket for the calling task, and the receiver for its outcome.
     pub fn take(&self) -> (Ticket, oneshot::Receiver<Result<Stored, Error>>) {
         let (sender, outcome) = oneshot::channel();
         let number = self.last.fetch_add(1, Ordering::Relaxed);
@@ -126,7 +126,7 @@ impl Tickets {
         (ticket, outcome)
     }
 
-    /// As [`Outlet::published`](mainstem_streams::Outlet::published), for publishes of this front.
+    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published) for this frontend's publishes.
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         let mut by_worker: Vec<Vec<Told>> = Vec::new();
         by_worker.resize_with(self.node.worker_count(), Vec::new);
@@ -137,7 +137,7 @@ impl Tickets {
             if ticket.conn == 0 {
                 let mut tasks = self.tasks.lock();
                 if let Some(task) = tasks.remove(&ticket.number) {
-                    // Who gave up waiting wants no answer.
+                    // The task may have stopped waiting.
                     let _ = task.send(result);
                 }
             } else if let Some(told) = by_worker.get_mut(usize::from(ticket.worker)) {

@@ -8,11 +8,11 @@ use crate::message::set_topic;
 /// Subjects of API requests, which only a [`Publisher`](mainstem_core::Publisher) can authorize.
 pub const API_PREFIX: &[u8] = b"$JS.";
 
-/// Readers ignore this header's value. In the stream of retained messages it names the process that wrote a client's value;
-/// wills and values from before format 5 have 1.
+/// Readers ignore this header's value. In the retained message stream it identifies the process that wrote a client's value.
+/// Wills and values from before format 5 have 1.
 const RETAIN_HEADER: &[u8] = b"\r\nMQTT-Retain: ";
 
-/// Subjects that only servers publish to. Bridges say in one whether they are connected.
+/// Whether only servers may publish to the subject. Bridges' connection state topics are exempt.
 #[inline]
 pub fn is_reserved(subject: &[u8]) -> bool {
     let is_servers = [&b"$SYS."[..], b"$share.", b"_GR_.", b"$GNR.", b"$NRG."]
@@ -22,7 +22,7 @@ pub fn is_reserved(subject: &[u8]) -> bool {
     is_servers && !is_state
 }
 
-/// Stores a message that a destination refused where operators find it.
+/// Stores a refused message in the undeliverable stream, for operators.
 pub async fn set_aside(
     routes: &Routes,
     client_id: &str,

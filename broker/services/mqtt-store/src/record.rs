@@ -1,4 +1,4 @@
-//! A session as it is kept: a message of its own subject in the stream of sessions.
+//! The stored form of a session: one message per client in the session stream.
 
 use mainstem_record::{Reader, Truncated, Writer};
 use wire_mqtt::QoS;
@@ -15,22 +15,22 @@ pub struct Open {
     pub id: u16,
     pub seq: u64,
     pub qos: QoS,
-    /// The client has a message of QoS 2 and only has to forget its packet id.
+    /// Whether PUBREC was received for this QoS 2 message, so that only PUBREL and PUBCOMP remain.
     pub is_released: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Whom it belongs to; empty: there are no users.
+    /// The session's owner. Empty for an anonymous client.
     pub user: Box<str>,
     pub expiry_s: u32,
-    /// The process that its client is connected to, by a number that is new with each start; 0: none.
+    /// The ID of the process that the client is connected to, or 0 if it is offline.
     pub attached: u64,
-    /// The connection there.
+    /// The connection's ID in that process.
     pub conn: u64,
-    /// When the client went, milliseconds since the Unix epoch.
+    /// Time of the disconnect, in milliseconds since the Unix epoch.
     pub detached_ms: u64,
-    /// Messages from here on were not given to it.
+    /// The first stream sequence not yet delivered.
     pub cursor: u64,
     pub subscriptions: Vec<(Box<str>, Options)>,
     pub open: Vec<Open>,
@@ -106,7 +106,7 @@ impl Extension {
 }
 
 impl Record {
-    /// What it subscribes to with QoS 1 or 2, but for groups, as subjects have it.
+    /// The subject filters of the unshared QoS 1 and 2 subscriptions.
     pub fn stored_filters(&self) -> impl Iterator<Item = Vec<u8>> {
         let stored = self
             .subscriptions
@@ -152,7 +152,7 @@ impl Record {
         out
     }
 
-    /// `None`: no build has written it, or a newer one.
+    /// Returns `None` if the bytes are not a record, or have a newer version.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         match reader.u8() {
@@ -266,7 +266,7 @@ mod tests {
             };
             let bytes = record.encode();
             prop_assert_eq!(Record::decode(&bytes), Some(record));
-            // Whatever is cut off is noticed.
+            // A truncated record is rejected.
             prop_assert!(Record::decode(&bytes[..bytes.len() - 1]).is_none());
         }
     }

@@ -1,4 +1,4 @@
-//! What nodes ask each other's fronts: those without a replica of a stream, or that do not lead it.
+//! Requests between MQTT frontends, from nodes that have no replica of a stream or do not lead it.
 
 use std::sync::Arc;
 
@@ -17,17 +17,17 @@ const VERSION: u8 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// Read from a stream: `kept` is its place in [`KEPT`].
+    /// Reads from a stream. `stream_index` is its position in [`INTERNAL_STREAMS`].
     Look {
         account: Box<str>,
         kept: u8,
         look: Query,
     },
-    /// Remove a message.
+    /// Deletes a message.
     Remove { account: Box<str>, kept: u8, seq: u64 },
-    /// See to it that there is a consumer for a shared subscription.
+    /// Ensures that a shared subscription's consumer exists.
     Share { account: Box<str>, filter: Box<str> },
-    /// Which consumers of shared subscriptions there are, and how far they have come.
+    /// Lists the consumers of shared subscriptions, with their ack floors.
     Groups { account: Box<str> },
     /// See [`Store::removed_sessions`]. Requires format 5.
     Removed {
@@ -121,7 +121,7 @@ pub(crate) fn index_of(stream: &str) -> u8 {
 }
 
 impl Store {
-    /// Which of these session rows were removed, and how many rows there are below `end`.
+    /// Returns which of these session rows were removed, and the number of rows below `end`.
     pub(super) async fn removed_sessions(
         &self,
         account: &str,
@@ -145,7 +145,7 @@ impl Store {
             .await
     }
 
-    /// Answers the same front of another node; `None`: it has to ask elsewhere.
+    /// Handles a request from another node. Returns `None` if this node cannot serve it.
     pub(crate) async fn answer(self: Arc<Self>, question: Bytes) -> Option<Bytes> {
         let question = match Question::decode(&question) {
             Ok(question) => question,

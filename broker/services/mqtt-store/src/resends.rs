@@ -15,9 +15,9 @@ use crate::record::number;
 
 /// How long after the disconnect a resend is recognized. A temporary session's record is kept for that long.
 pub const RESEND_WINDOW_S: u32 = 300;
-/// Publishes that are remembered per client.
+/// Maximum number of publishes remembered per client.
 const MAX_ENTRIES: usize = 4_096;
-/// Size in the session record. Entries beyond it are forgotten.
+/// Maximum size in the session record. Entries beyond it are dropped.
 const MAX_ENCODED_BYTES: usize = 48 << 10;
 /// A bridge counts the expiry interval down between attempts.
 const EXPIRY_HEADER: &[u8] = b"MQTT-Expiry: ";

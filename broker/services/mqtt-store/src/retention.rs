@@ -1,4 +1,4 @@
-//! Removing the messages that no session needs, and applying backlog limits.
+//! Removes the messages that no session needs, and applies backlog limits.
 //!
 //! A sweep visits the subjects of the message stream, over several ticks if they are many. It runs only after a change.
 
@@ -31,7 +31,7 @@ struct Inputs {
     last_seq: u64,
     index_version: u64,
     groups: Vec<Group>,
-    /// Of a backlog's messages and bytes; 0: none.
+    /// The backlog limits in messages and in bytes. 0 means unlimited.
     limits: [u64; 2],
 }
 
@@ -39,7 +39,7 @@ struct Inputs {
 pub(super) struct Retention {
     /// The next horizon, and its age in ticks.
     mark: Option<(u64, usize)>,
-    /// Of the last sweep.
+    /// The inputs of the last sweep.
     inputs: Inputs,
     /// The index's position at the start of the last sweep.
     position: u64,
@@ -54,7 +54,7 @@ struct Sweep {
     is_last_page: bool,
     /// With backlog limits: the last message to which they have been applied.
     limited_through: Option<u64>,
-    /// Filters with later messages.
+    /// Filters that match messages after `limited_through`.
     grown: BTreeSet<Pattern>,
     /// Sessions that may exceed the limits.
     to_shorten: BTreeSet<u64>,
@@ -158,7 +158,7 @@ impl Retention {
 }
 
 impl Sweep {
-    /// Starts to purge the next subjects.
+    /// Spawns purges for the next batch of subjects.
     fn purge(
         &mut self,
         store: &Arc<Store>,
@@ -189,7 +189,7 @@ impl Sweep {
         tasks
     }
 
-    /// Starts to apply the backlog limits to the next sessions.
+    /// Spawns tasks that apply the backlog limits to the next batch of sessions.
     fn shorten(
         &mut self,
         store: &Arc<Store>,
@@ -221,7 +221,7 @@ impl Store {
         below_seq: u64,
     ) -> Result<(), Error> {
         let account = &*shelf.account.name;
-        // 0 would be all. The sequence means nothing in a stream that was created again.
+        // A purge below 0 would remove everything. The sequence is also meaningless if the stream was recreated.
         if below_seq <= 1 || self.streams.find(account, MESSAGES.name)?.id() != shelf.messages.id() {
             return Ok(());
         }

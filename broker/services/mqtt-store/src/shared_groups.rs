@@ -1,4 +1,4 @@
-//! Consumers of shared subscriptions: one for each group and filter, made with its first member and removed after its last.
+//! The consumers of shared subscriptions: one per group and filter, created for its first member and deleted after its last.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -18,28 +18,27 @@ use crate::remote::Question;
 use crate::store::{MESSAGES, Store};
 use crate::subscription::Subjects;
 
-/// How long a message is a client's alone whose node says nothing any more.
+/// A message is redelivered to another member if its node sends no progress for this long.
 const ACK_WAIT_NS: i64 = 30_000_000_000;
-/// Time between two looks at who leads, and looks after which clients are said to be at work.
+/// Interval between checks for leader changes, and the number of checks between two progress acknowledgements.
 const LOOK: Duration = Duration::from_secs(1);
 const LOOKS_AT_WORK: u32 = 10;
-/// How long a leader is waited for, and how often it is looked for.
+/// Time limit and retry interval while the message stream has no leader.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
-/// Members that wait for messages at once.
+/// Maximum number of waiting pull requests per consumer.
 const MAX_WAITING: i64 = 65_536;
 const PREFIX: &str = "mqtt-share-";
 
-/// A group's consumer, and how far it has come.
+/// A group's consumer and its ack floor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Group {
     name: Box<str>,
     pub(crate) filter: Box<str>,
-    /// All messages up to this are acknowledged.
     pub(crate) ack_floor: u64,
 }
 
-/// Looks after the deliveries of this node's members, for as long as there is a store.
+/// Keeps the deliveries and pull requests of this node's members alive, until the store is dropped.
 pub(crate) async fn run(store: Weak<Store>) {
     let mut leaders: HashMap<Box<str>, (Place, Option<u32>)> = HashMap::new();
     let mut links = 0;
@@ -63,14 +62,14 @@ pub(crate) async fn run(store: Weak<Store>) {
 }
 
 impl Store {
-    /// What the consumer of a shared subscription is called.
+    /// The name of a shared subscription's consumer, derived from a hash of its filter.
     pub fn share_name(filter: &str) -> String {
         let digest = digest(&SHA256, filter.as_bytes());
         let letters = digest.as_ref()[..12].iter().map(|byte| format!("{byte:02x}"));
         PREFIX.to_owned() + &letters.collect::<String>()
     }
 
-    /// Sees to it that there is a consumer for a shared subscription. While nobody leads the stream, it waits a while.
+    /// Ensures that a shared subscription's consumer exists, retrying while the stream has no leader.
     pub async fn make_share(self: &Arc<Self>, account: &str, filter: &str) -> Result<(), Error> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -92,7 +91,7 @@ impl Store {
         }
     }
 
-    /// The same where this node leads the stream.
+    /// Creates or updates the consumer. This node must lead the stream.
     pub(crate) async fn make_share_here(&self, account: &str, filter: &str) -> Result<(), Error> {
         let subjects = Subjects::of(filter, usize::MAX).map(|subjects| subjects.filters);
         let with_prefix =
@@ -116,7 +115,7 @@ impl Store {
         made.map(drop)
     }
 
-    /// The groups of an account.
+    /// Lists an account's groups, asking the stream's leader if necessary.
     pub(crate) async fn groups(&self, account: &str) -> Result<Vec<Group>, Error> {
         let question = Question::Groups {
             account: account.into(),
@@ -151,7 +150,7 @@ impl Store {
         Ok(())
     }
 
-    /// The groups of an account whose stream of messages this node leads.
+    /// Lists an account's groups. This node must lead the message stream.
     pub(crate) async fn groups_here(&self, account: &str) -> Result<Vec<Group>, Error> {
         let page = self
             .streams

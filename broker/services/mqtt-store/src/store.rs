@@ -1,4 +1,4 @@
-//! What outlives connections: the streams that the front keeps in each account.
+//! The frontend's durable state: its internal streams in each account.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -27,15 +27,15 @@ use crate::route::SessionRoute;
 use crate::takeover::{self, LetGo};
 use crate::{claims, expiry, feed, fence, maintenance, shared_groups, tidy};
 
-/// A stream of the front: its name, and what stands before the subjects of its messages.
+/// Describes an internal stream: its name and subject prefix.
 pub struct Kept {
     pub name: &'static str,
     pub prefix: &'static str,
-    /// Only the last message of each subject counts.
+    /// Whether the stream keeps only the last message of each subject.
     is_last: bool,
 }
 
-/// Messages of QoS 1 and 2, each once, for all sessions.
+/// QoS 1 and 2 messages, stored once for all sessions.
 pub const MESSAGES: Kept = Kept {
     name: reserved::MQTT_MESSAGES,
     prefix: "$MQTT.msgs.",
@@ -59,17 +59,17 @@ pub const BRIDGES: Kept = Kept {
     is_last: true,
 };
 
-/// All of them.
+/// Peer requests refer to a stream by its index here.
 pub(crate) const KEPT: [Kept; 4] = [MESSAGES, RETAINED, SESSIONS, BRIDGES];
 
-/// Longer client ids stand in subjects by their digests.
+/// Longer client IDs are replaced by their digest in subjects.
 pub const MAX_ID_BYTES: usize = 256;
 pub(crate) const DIGEST_PREFIX: &[u8] = b"%SHA256-";
-/// How long a QoS 2 message that comes again is known for the same one.
+/// Time within which a retransmitted QoS 2 message is deduplicated.
 const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
-/// Longer notes of sessions are refused where messages are.
+/// Session updates up to this size are accepted even when storage is full.
 const MAX_NOTE_BYTES: usize = 64 << 10;
-/// How long a stream of the front may take to be there.
+/// Time limit for a new internal stream to become readable.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub const DEFAULT_RETURN_GRACE_MS: u64 = 30_000;
@@ -81,7 +81,7 @@ pub struct Limits {
     pub max_session_bytes: u64,
 }
 
-/// The front's streams of one account.
+/// One account's internal streams and related state.
 pub struct Shelf {
     pub account: Arc<Account>,
     pub messages: StreamRef,
@@ -89,35 +89,35 @@ pub struct Shelf {
     pub sessions: StreamRef,
     pub routes: Arc<Routes>,
     pub route: Arc<SessionRoute>,
-    /// Messages from here on come to this node's workers as they are stored.
+    /// The sequence at which this node's feed started.
     pub fed_from: AtomicU64,
-    /// There may be sessions whose clients are away.
+    /// Whether the account may have stored sessions.
     pub has_sessions: AtomicBool,
-    /// How many there are, where this node looks after them.
+    /// Number of offline sessions, if this node leads the session stream.
     pub away: AtomicU64,
-    /// When each failed process last wrote its heartbeat, in nanoseconds since the Unix epoch.
+    /// The time of each failed process's last heartbeat, in nanoseconds since the Unix epoch.
     pub(crate) last_heartbeats: Mutex<HashMap<u64, u64>>,
 }
 
-/// A delivery that the client has not acknowledged; its message, unless it has that.
+/// An unacknowledged delivery to resend, with its message unless only PUBREL remains.
 pub type Again = (Open, Option<Arc<Message>>);
 
-/// What is kept of a client, as it comes back.
+/// A stored session, loaded for a reconnecting client.
 pub struct Known {
     pub record: Record,
     pub seq: u64,
-    /// What it has not acknowledged, as far as that is still there.
+    /// Its unacknowledged deliveries, except QoS 1 messages that no longer exist.
     pub open: Vec<Again>,
 }
 
-/// The front's way to streams.
+/// The frontend's access to the stream service.
 pub struct Store {
     pub node: Arc<Node>,
     pub(crate) access: Arc<Access>,
     pub streams: Arc<Streams>,
     pub runtime: Handle,
     pub tickets: Arc<Tickets>,
-    /// New with each start of the process; never 0.
+    /// Random ID of this process, new with each start. Never 0.
     pub start: u64,
     pub(crate) started_ms: u64,
     /// As [`Limits::return_grace_ms`].
@@ -125,21 +125,21 @@ pub struct Store {
     /// As [`Limits::max_session_messages`].
     pub(crate) max_waiting: AtomicU64,
     pub(crate) max_waiting_bytes: AtomicU64,
-    /// Sessions that nobody came back to in time.
+    /// Number of sessions that expired.
     pub expired: AtomicU64,
-    /// Messages that were too many for a session.
+    /// Number of messages dropped by backlog limits.
     pub overflowed: AtomicU64,
     /// The session records whose wills are being published.
     pub(crate) wills: Mutex<HashSet<(StreamId, u64)>>,
     shelves: Mutex<HashMap<Box<str>, Arc<Shelf>>>,
     /// The closed connections whose last writes are in progress, by the stream and subject of their sessions.
     parting: Mutex<HashMap<(StreamId, Vec<u8>), u64>>,
-    /// An account's streams are opened once, and no account waits for another.
+    /// Per-account locks, so that an account's streams are opened once without blocking other accounts.
     opening: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-/// Begins to publish to a stream of the front. A full store takes what sessions note that it knows: only who has been there lets go
-/// of what waits for him.
+/// Starts a publish to an internal stream. Updates of existing sessions, fences and claims are accepted even when storage is
+/// full, because sessions must record progress before their messages can be removed.
 #[inline]
 pub fn begin<'a>(
     batch: &'a mut PublishBatch,
@@ -150,7 +150,7 @@ pub fn begin<'a>(
 ) -> Result<Publishing<'a>, Error> {
     let is_new = conditions.expected_last_subject_seq == Some(0);
     let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_NOTE_BYTES;
-    // The fenced connection may write after space is freed.
+    // Without its fence, the old connection could write once space is freed.
     let is_fence = subject.starts_with(fence::PREFIX.as_bytes());
     match is_progress || is_fence || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
         true => Ok(batch.to_make_room(stream, bytes)),
@@ -165,7 +165,7 @@ impl Drop for Store {
 }
 
 impl Store {
-    /// Tasks are run by `runtime`.
+    /// Creates the store and spawns its background tasks on `runtime`.
     pub fn new(
         access: Arc<Access>,
         streams: Arc<Streams>,
@@ -204,7 +204,7 @@ impl Store {
             .store(config.max_session_messages, Ordering::Relaxed);
     }
 
-    /// Whoever comes back to these sessions waits until they are written, or removed.
+    /// The sessions with final writes in progress. A reconnecting client waits for those.
     pub fn parting(&self) -> MutexGuard<'_, HashMap<(StreamId, Vec<u8>), u64>> {
         self.parting.lock()
     }
@@ -214,7 +214,7 @@ impl Store {
         shelves.values().cloned().collect()
     }
 
-    /// One of the account's streams is gone: they are looked for anew.
+    /// Drops the account's cached streams after one was deleted, so that they are opened again.
     pub(crate) fn forget_shelf(&self, account: &str) {
         let mut shelves = self.shelves.lock();
         shelves.remove(account);
@@ -225,7 +225,7 @@ impl Store {
         shelves.get(account).cloned()
     }
 
-    /// The streams of an account, which are made with its first client.
+    /// Returns an account's streams. On first use, creates them and starts their background tasks.
     pub async fn shelf(self: &Arc<Self>, account: &Arc<Account>) -> Result<Arc<Shelf>, Error> {
         if let Some(shelf) = self.known_shelf(&account.name) {
             return Ok(shelf);
@@ -251,7 +251,7 @@ impl Store {
             last_heartbeats: Mutex::default(),
         });
         match self.say_alive(&shelf.sessions).await {
-            // Whoever looks after sessions makes room.
+            // Continue despite full storage, since session maintenance is what frees space.
             Ok(()) | Err(Error::AccountResourcesExceeded | Error::InsufficientResources) => {}
             Err(error) => return Err(error),
         }
@@ -277,7 +277,7 @@ impl Store {
         Ok(shelf)
     }
 
-    /// This node's replica of a new stream may come a moment later than the stream.
+    /// The last sequence of the message stream. Retries, because the local replica of a new stream may appear slightly later.
     async fn end_when_there(&self, account: &str) -> Result<u64, Error> {
         let until = tokio::time::Instant::now() + PATIENCE;
         loop {
@@ -302,7 +302,7 @@ impl Store {
         self.streams.provide(account, &config).await
     }
 
-    /// Publishes to a stream of the front, and waits for the outcome.
+    /// Publishes to an internal stream, and waits for the outcome.
     pub async fn publish(
         &self,
         stream: &StreamRef,
@@ -344,7 +344,7 @@ pub fn message<'a>(
     }
 }
 
-/// Where a client's session is kept.
+/// The subject of a client's session record.
 pub fn session_subject(client_id: &str) -> Vec<u8> {
     let mut subject = SESSIONS.prefix.as_bytes().to_vec();
     if client_id.len() <= MAX_ID_BYTES {

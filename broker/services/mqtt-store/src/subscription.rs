@@ -4,19 +4,19 @@ use mainstem_core::auth::{Principal, Reach};
 use mainstem_core::{address, subject};
 use wire_mqtt::{QoS, shared};
 
-/// How a subscription wants its messages.
+/// The options of a subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     pub qos: QoS,
     pub no_local: bool,
     pub retain_as_published: bool,
-    /// The filter begins with a wildcard, which matches no topic that begins with `$`.
+    /// Whether the filter starts with a wildcard, and so matches no topic that starts with `$`.
     pub is_wild: bool,
-    /// It is the `a` of `a/#`.
+    /// Marks the entry for `a` that the filter `a/#` needs in addition to `a.>`.
     pub is_above: bool,
-    /// Of `a/#` the client may not have `a`.
+    /// Set if the filter is `a/#` and the client is not permitted to subscribe to `a` itself.
     pub is_below: bool,
-    /// 0: none.
+    /// 0 if there is none.
     pub subscription_id: u32,
 }
 
@@ -44,7 +44,7 @@ impl Options {
         }
     }
 
-    /// The filter of a subscription with these options, as subjects have it.
+    /// Converts the subscription's topic filter to subject filters.
     pub fn subjects(self, filter: &str) -> Option<Subjects> {
         let mut subjects = Subjects::of(filter, usize::MAX)?;
         if self.is_below {
@@ -73,7 +73,7 @@ impl Options {
         })
     }
 
-    /// Those of the filters of one subscription: the second is the level above `#`.
+    /// The options for the subscription's subject filter at `index`. The second one is the parent level of `#`.
     pub fn at(self, index: usize) -> Self {
         Self {
             is_above: index > 0,
@@ -81,7 +81,7 @@ impl Options {
         }
     }
 
-    /// What the core calls the subscription: equal ones are written once for all connections.
+    /// The subscription's ID in the core. Messages are encoded once for all connections with equal IDs.
     pub fn id(self, filter: &[u8], group: Option<&[u8]>) -> Vec<u8> {
         let mut id = Vec::with_capacity(5 + filter.len());
         id.push(self.to_bits());
@@ -103,16 +103,16 @@ impl Options {
     }
 }
 
-/// A filter as subjects have it.
+/// A topic filter converted to subject filters.
 pub struct Subjects {
     /// The group of a shared subscription.
     pub group: Option<Vec<u8>>,
-    /// `a/#` matches `a` as well: that takes two.
+    /// Two for a filter such as `a/#`, which also matches `a`.
     pub filters: Vec<Vec<u8>>,
 }
 
 impl Subjects {
-    /// `None`: it has too many levels.
+    /// Converts a topic filter. Returns `None` if it has too many levels.
     pub fn of(filter: &str, max_levels: usize) -> Option<Self> {
         let (group, filter) = match shared(filter) {
             Some((group, filter)) => (Some(group), filter),
@@ -148,7 +148,6 @@ impl Subjects {
     }
 }
 
-/// The filter begins with a wildcard.
 pub fn is_wild(filter: &str) -> bool {
     let filter = shared(filter).map_or(filter, |(_, filter)| filter);
     filter.starts_with(['+', '#'])

@@ -1,4 +1,4 @@
-//! The front's streams as tables, and the encoding of reads between nodes.
+//! Table access to the internal streams, and the encoding of reads between nodes.
 
 use bytes::Bytes;
 use mainstem_record::{Origin, Reader, Truncated, Writer};
@@ -36,7 +36,7 @@ impl Store {
         kept.schema().of(&self.streams, account)
     }
 
-    /// The last sequence that was acknowledged to anybody before this call.
+    /// The stream's last sequence, covering every write acknowledged before this call.
     pub async fn end_of(&self, account: &str, kept: &Kept) -> Result<u64, Error> {
         let query = Query {
             mode: Mode::End,
@@ -46,7 +46,7 @@ impl Store {
         Ok(self.table(account, kept).read(&query).await?.last_seq)
     }
 
-    /// Asks the node that leads a stream. `None`: this one does.
+    /// Sends a request to the stream's leader. Returns `None` if this node is the leader.
     pub(crate) async fn ask(
         &self,
         account: &str,

@@ -1,4 +1,4 @@
-//! A client that was at another node: that one lets it go, and writes down how far it has come.
+//! Session takeover between nodes. The old node closes the client's connection and saves its progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::Connections;
 use crate::fence::Fence;
 use crate::store::{Known, Shelf, Store};
 
-/// Where nodes ask each other to let a client go.
+/// Subject of takeover requests between nodes.
 pub(crate) const SUBJECT: &[u8] = b"$MQTT.taken";
-/// How long the other node may take; one that is dead does not answer.
+/// Time limit for the old node to hand the session over. A dead node never does.
 pub const PATIENCE: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(10);
 /// How long a CONNECT waits for format 5 to be activated.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lets clients of this process go.
+/// Closes this process's connections on a takeover request.
 pub(crate) struct LetGo {
     pub(crate) node: Arc<Node>,
-    /// As [`Store::start`].
+    /// As [`Store::process_id`].
     pub(crate) start: u64,
     pub(crate) connections: &'static dyn Connections,
 }
@@ -52,7 +52,7 @@ impl Tap for LetGo {
 }
 
 impl Store {
-    /// What a client needs to go on: its account's streams, and what is kept of it.
+    /// Opens the account's streams and takes over the client's stored session, if any.
     pub async fn open(
         self: &Arc<Self>,
         account: &Arc<Account>,
@@ -77,7 +77,8 @@ impl Store {
         }
     }
 
-    /// What is kept of a client, after the node that it is connected to has let it go. Another user's stays where it is.
+    /// Loads a client's session after its current node has handed it over, or fences that connection on timeout. Another user's
+    /// session is not taken over.
     async fn call_back(&self, shelf: &Shelf, client_id: &str, user: &str) -> Result<Option<Known>, Error> {
         let started = Instant::now();
         let known = self.known(shelf, client_id).await?;
@@ -85,11 +86,11 @@ impl Store {
         let Some(there) = own.map(|known| (known.record.attached, known.record.conn)) else {
             return Ok(known);
         };
-        // A node that stops names no connection: it has let go.
+        // A stopping node records no connection, having already released the session.
         if there.0 == 0 || there.1 == 0 || (there.0 != self.start && !self.streams.is_clustered()) {
             return Ok(known);
         }
-        // The lookup has already waited for it.
+        // The lookup has already waited for this node's old connection.
         if there.0 == self.start && started.elapsed() >= PATIENCE {
             return Fence::of(self, there).raise(self, shelf).await.map(|()| known);
         }

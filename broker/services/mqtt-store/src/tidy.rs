@@ -1,5 +1,5 @@
-//! Looks after what nobody connected to this node may ever have asked for: the sessions of accounts whose streams this node
-//! answers for, and what deleted retained messages leave behind.
+//! Background maintenance on stream leaders, independent of any connected client. It opens the accounts whose streams this node
+//! leads, and removes the tombstones of deleted retained messages.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -13,21 +13,20 @@ use crate::fence;
 use crate::message::now_ms;
 use crate::store::{Kept, MESSAGES, RETAINED, SESSIONS, Store};
 
-/// Time between two looks.
 const LOOK: Duration = Duration::from_secs(5);
-/// Retained messages that are looked at in one go, and the pause behind them: reading all of them may take a while.
+/// Number of retained messages scanned at once, and the delay between batches. A full scan can take a while.
 const PIECE: usize = 256;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How far an account's retained messages were scanned.
+/// Progress of the scan of an account's retained messages.
 #[derive(Default)]
 struct Cursor {
     next_seq: u64,
-    /// The oldest fence that was skipped, and when to return to it.
+    /// Sequence of the oldest skipped fence, and the Unix time in milliseconds at which to revisit it.
     fence: Option<(u64, u64)>,
 }
 
-/// Works for as long as there is a store.
+/// Runs until the store is dropped.
 pub(crate) async fn run(store: Weak<Store>) {
     let mut seen: HashMap<Box<str>, Cursor> = HashMap::new();
     loop {
@@ -62,7 +61,8 @@ pub(crate) async fn run(store: Weak<Store>) {
 }
 
 impl Store {
-    /// Opens the streams of accounts whose sessions are this node's to look after: their clients may all be elsewhere, or away.
+    /// Opens the accounts whose streams this node leads, which starts their maintenance even if none of their clients connects
+    /// here.
     async fn adopt(self: &Arc<Self>) {
         for account in self.node.accounts.all().iter() {
             let leads = |kept: &Kept| self.streams.place(&account.name, kept.name) == Some(Place::Here);
@@ -77,7 +77,8 @@ impl Store {
         }
     }
 
-    /// Removes the empty messages by which retained ones were deleted, and expired fences. Returns whether there may be more.
+    /// Removes one batch of tombstones (the empty messages that deleted retained ones) and expired fences. Returns whether there
+    /// may be more.
     async fn tidy(self: &Arc<Self>, account: &str, cursor: &mut Cursor) -> Result<bool, Error> {
         let (now_ms, lifetime_ms) = (now_ms(), fence::LIFETIME.as_millis() as u64);
         if let Some((seq, _)) = cursor.fence.take_if(|(_, due_ms)| *due_ms <= now_ms) {
@@ -112,7 +113,7 @@ impl Store {
         }
         while let Some(removed) = removing.join_next().await {
             match removed {
-                // A newer message has taken its place.
+                // `SequenceNotFound` means that a newer message has replaced it.
                 Ok(Ok(()) | Err(Error::SequenceNotFound { .. })) | Err(_) => {}
                 Ok(Err(error)) => return Err(error),
             }

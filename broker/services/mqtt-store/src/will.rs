@@ -1,4 +1,4 @@
-//! What a client wants to be said when it is gone.
+//! Will messages: authorization, encoding and conversion to a routed message.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::record::{number, text};
 pub struct Will {
     pub topic: Box<str>,
     pub payload: Box<[u8]>,
-    /// As they go out, with what the core and streams need to know.
+    /// The encoded header block, including the MQTT envelope.
     pub headers: Box<[u8]>,
     pub qos: QoS,
     pub retain: bool,
@@ -47,7 +47,7 @@ impl Authorized {
         }
     }
 
-    /// Publishes it where there are no streams.
+    /// Publishes the will to live subscribers only, for accounts without streams.
     pub fn send_live(&self, node: &Node, account: &Arc<Account>) {
         mainstem_routing::inject(node, account, &self.message(&self.0.subject(), b""));
     }

@@ -1,4 +1,4 @@
-//! Publishing wills. A will stays in its session's record until every destination has it or it is set aside.
+//! Publishes wills. A will stays in its session's record until every destination has it or it is quarantined.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::record::Record;
 use crate::store::{RETAINED, SESSIONS, Shelf, Store, session_client_id};
 use crate::will::{Authorized, Will};
 
-/// How long a full or unavailable destination is retried. It is within the default duplicate window of the others.
+/// Time limit for retrying a full or unavailable destination. It is within the other destinations' default duplicate window.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,7 @@ fn retained_subject(will: &Will) -> String {
 }
 
 impl Store {
-    /// Publishes the will of a stored session, if its user still may. Returns false if that must be tried again.
+    /// Publishes the will of a stored session, if its user is still authorized. Returns false if it must be retried.
     pub(crate) async fn announce_stored(
         &self,
         shelf: &Shelf,
@@ -81,7 +81,7 @@ impl Store {
         };
         let was_held = record.attached != 0 || record.conn != 0 || record.detached_ms < self.started_ms;
         let last_heartbeat_ns = shelf.last_heartbeats.lock().get(&record.attached).copied();
-        // What was written through the failed process is older than the failure, whatever its time.
+        // A value written through the failed process predates the failure, whatever its timestamp.
         let is_newer = value.timestamp_ns > session.timestamp_ns.max(last_heartbeat_ns.unwrap_or(0))
             && publish::writer(&value.headers).is_some_and(|process| process != record.attached);
         if was_held && is_newer {
@@ -102,10 +102,10 @@ impl Store {
         Ok(row.is_some_and(|row| row.seq > seq))
     }
 
-    /// Publishes a will, or sets it aside. `conditions` apply to its retained value.
+    /// Publishes a will, or quarantines it. `conditions` apply to its retained value.
     ///
     /// # Errors
-    /// [`Error::WrongLastSequence`]: the conditions do not hold, and nothing was published. Otherwise it must be tried again.
+    /// [`Error::WrongLastSequence`]: the conditions do not hold, and nothing was published. Any other error requires a retry.
     pub async fn announce(
         &self,
         shelf: &Shelf,
@@ -114,10 +114,10 @@ impl Store {
         conditions: Conditions<'_>,
     ) -> Result<(), Error> {
         let (will, deadline) = (authorized.will(), Instant::now() + RETRY_TIMEOUT);
-        // Any other node that publishes it uses the same ID.
+        // Any other node that publishes this will uses the same deduplication ID.
         let (subject, id) = (will.subject(), format!("mqtt-will/{}", holder.1));
         let message = authorized.message(&subject, id.as_bytes());
-        // First, so that whoever sees the will and then subscribes gets it as well.
+        // Retain first, so that a client that sees the will and then subscribes also gets the retained value.
         let mut retained = self.retain_will(shelf, will, conditions).await;
         while retained.as_ref().is_err_and(is_transient) && Instant::now() < deadline {
             sleep(RETRY_DELAY).await;
@@ -136,7 +136,7 @@ impl Store {
             sleep(RETRY_DELAY).await;
             match self.is_replaced(shelf, holder).await {
                 Ok(false) => stored = shelf.routes.send(&message).stored().await,
-                // The client is back, and the will would now follow its newer messages.
+                // The client has reconnected, and the will would now follow its newer messages.
                 Ok(true) => break,
                 Err(_) => {}
             }

@@ -1,4 +1,4 @@
-//! What a queue can be told besides its name, as RabbitMQ knows it: arguments of AMQP's `queue.declare`, headers of STOMP.
+//! RabbitMQ-compatible queue arguments, from AMQP's `queue.declare` or from STOMP headers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 use crate::logs::interval_ns;
 use crate::priorities::MAX_PRIORITY;
 
-/// A value as protocols have it. Integers of all sizes are one.
+/// An argument's value. All integer types map to `i64`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Value {
     Text(Box<str>),
@@ -40,7 +40,7 @@ impl From<&Json> for Value {
     }
 }
 
-/// Why a queue can't be told something.
+/// An invalid queue argument.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArgumentError {
     #[error("unknown arg '{0}'")]
@@ -60,7 +60,7 @@ pub enum ArgumentError {
     NotOfStreams(&'static str),
 }
 
-/// A queue is there, and was told something else.
+/// A queue exists with different arguments.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("inequivalent arg '{name}' for queue '{queue}': received {} but current is {}", shown(.received), shown(.current))]
 pub struct Inequivalent {
@@ -77,7 +77,7 @@ fn shown(value: &Option<Value>) -> String {
     }
 }
 
-/// What an argument may be.
+/// The type and allowed values of an argument.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Text,
@@ -90,7 +90,7 @@ enum Kind {
 const COUNT: Kind = Kind::Integer(0, i64::MAX, "a number of at least 0");
 const SIZE: Kind = Kind::Integer(1, i64::MAX, "a number of at least 1");
 
-/// All arguments, in the order of their names. Those by which RabbitMQ chooses how a queue is kept change nothing.
+/// All known arguments, sorted by name. Those that select RabbitMQ's storage options are accepted but have no effect.
 const KNOWN: [(&str, Kind); 25] = [
     (CONSUMER_TIMEOUT, SIZE),
     (DEAD_LETTER_EXCHANGE, Kind::Text),
@@ -154,7 +154,7 @@ const KNOWN: [(&str, Kind); 25] = [
 
 pub(crate) const DEAD_LETTER_EXCHANGE: &str = "x-dead-letter-exchange";
 pub(crate) const DEAD_LETTER_ROUTING_KEY: &str = "x-dead-letter-routing-key";
-/// New messages are refused, and go where dead letters go.
+/// The overflow mode that rejects new messages and dead-letters them.
 pub(crate) const REFUSED_TO_DLX: &str = "reject-publish-dlx";
 pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 pub(crate) const DELIVERY_LIMIT: &str = "x-delivery-limit";
@@ -163,7 +163,7 @@ pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
 pub(crate) const QUORUM: &str = "quorum";
 const CLASSIC: &str = "classic";
 const STREAM: &str = "stream";
-/// What a queue of the type `stream` can not be told, as nobody takes anything out of it.
+/// Arguments that are invalid for stream queues, where consuming removes nothing.
 const NOT_OF_STREAMS: [&str; 9] = [
     DEAD_LETTER_EXCHANGE,
     DELIVERY_LIMIT,
@@ -192,7 +192,7 @@ impl Kind {
         }
     }
 
-    /// The value that a text stands for; a text where it stands for none.
+    /// Parses `text` as this type. Unparsable input is returned as `Value::Text`.
     fn read(self, text: &str) -> Value {
         let text = text.trim();
         let read = match self {
@@ -213,7 +213,7 @@ impl Kind {
     }
 }
 
-/// What a queue was told. It stands in the metadata of the queue's stream, under the same names.
+/// A queue's arguments. They are stored under the same names in the metadata of its stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Arguments(BTreeMap<&'static str, Value>);
 
@@ -223,10 +223,10 @@ impl Arguments {
         known(name).is_some()
     }
 
-    /// Takes arguments with their types.
+    /// Validates typed arguments and their combination.
     ///
     /// # Errors
-    /// One of them is unknown or wrong.
+    /// An argument is unknown or invalid.
     pub fn new<N: AsRef<str>>(given: impl IntoIterator<Item = (N, Value)>) -> Result<Self, ArgumentError> {
         let arguments = Self::partial(given)?;
         let has = |name| arguments.0.contains_key(name);
@@ -242,7 +242,7 @@ impl Arguments {
         if let Some(name) = NOT_OF_STREAMS.into_iter().find(|name| is_stream && has(name)) {
             return Err(ArgumentError::NotOfStreams(name));
         }
-        // To the stream that would be no limit.
+        // The stream would treat 0 as unlimited.
         let nothing = ["x-max-length", "x-max-length-bytes"]
             .into_iter()
             .find(|name| arguments.refuses_new() && arguments.get(name) == Some(Value::Integer(0)));
@@ -287,10 +287,10 @@ impl Arguments {
         Ok(arguments)
     }
 
-    /// Takes those of some headers that are arguments, for protocols that know texts only. `None`: none of them is one.
+    /// Extracts arguments from text headers, ignoring other headers. Returns `None` if there are no arguments.
     ///
     /// # Errors
-    /// One of them is wrong.
+    /// An argument is invalid.
     pub fn of_headers<N: AsRef<str>, V: AsRef<str>>(
         headers: impl IntoIterator<Item = (N, V)>,
     ) -> Result<Option<Self>, ArgumentError> {
@@ -302,17 +302,17 @@ impl Arguments {
         Ok((!arguments.0.is_empty()).then_some(arguments))
     }
 
-    /// Those that were given, by name.
+    /// Iterates over the arguments in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, &Value)> {
         self.0.iter().map(|(name, value)| (*name, value))
     }
 
-    /// The same with what a policy says: of two limits the smaller one counts, and else what the queue itself was told.
+    /// Merges a policy's arguments. For numeric limits the smaller value wins; otherwise the queue's own argument does.
     pub(crate) fn with(mut self, policy: Self) -> Self {
         for (name, of_policy) in policy.0 {
             let own = self.0.entry(name).or_insert_with(|| of_policy.clone());
             if let (Value::Integer(own), Value::Integer(of_policy)) = (own, of_policy) {
-                // A negative limit is none.
+                // A negative limit means unlimited.
                 *own = std::cmp::min_by_key(*own, of_policy, |limit| *limit as u64);
             }
         }
@@ -340,7 +340,7 @@ impl Arguments {
         }
     }
 
-    /// What was read stays.
+    /// Whether this is a stream queue, which keeps consumed messages.
     pub fn is_stream(&self) -> bool {
         self.get(QUEUE_TYPE) == Some(Value::Text(STREAM.into()))
     }
@@ -350,14 +350,14 @@ impl Arguments {
             .0
             .iter()
             .map(|(name, value)| (Box::from(*name), value.to_string().into()));
-        // It is always there, to tell these queues from those that could not be told anything.
+        // The type is always stored, to distinguish these queues from those created before arguments were supported.
         [(QUEUE_TYPE.into(), CLASSIC.into())]
             .into_iter()
             .chain(texts)
             .collect()
     }
 
-    /// `None`: the queue was made before there were arguments.
+    /// Returns `None` for a queue created before arguments were supported.
     pub fn of_metadata(metadata: &Metadata) -> Option<Self> {
         metadata.get(QUEUE_TYPE)?;
         Some(Self::of_texts(
@@ -368,13 +368,13 @@ impl Arguments {
     pub(crate) fn of_texts<'a>(texts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let texts = texts.into_iter().filter_map(|(name, text)| {
             let (name, kind) = known(name)?;
-            // Anybody may edit the metadata.
+            // Users can edit stream metadata, so ignore invalid values.
             Some((*name, kind.read(text))).filter(|(_, value)| kind.takes(value))
         });
         Self(texts.collect())
     }
 
-    /// Whether a queue that was told `current` is the one that is asked for with these.
+    /// Checks that a redeclaration with these arguments is equivalent to the queue's `current` ones.
     pub(crate) fn check(&self, queue: &str, current: &Self) -> Result<(), Inequivalent> {
         // In RabbitMQ, quorum may have been the virtual host's default type.
         let is_default_type = !self.0.contains_key(QUEUE_TYPE) && !current.is_stream();

@@ -1,4 +1,4 @@
-//! Deleting queues whose last consumer or exclusive connection is gone.
+//! Deletes auto-delete queues after their last consumer leaves, and exclusive queues after their connection closes.
 
 use std::collections::HashMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -14,9 +14,9 @@ use crate::ownership::is_owner_there;
 use crate::queues::{Backend, CONSUMER, Queues, Wish};
 
 const PAUSE: Duration = Duration::from_millis(100);
-/// Checks for which a consumer on another node may still be visible after it has left.
+/// Extra checks allowed, because a consumer on another node may remain visible after it has left.
 const STALE_CHECKS: usize = 10;
-/// A new leader hears of its consumers within half a second, so this many checks in a row must find none.
+/// Consecutive checks that must find no consumer. A new leader learns of its consumers within half a second.
 const UNUSED_CHECKS: usize = 7;
 /// Checks in a row that must miss an exclusive queue's connection, in case its node is only reconnecting.
 const ORPHAN_CHECKS: usize = 30;
@@ -24,7 +24,8 @@ const FAILOVER: Duration = Duration::from_secs(1);
 /// Consumer metadata that passes the time of an auto-delete queue's last declaration to the next leader.
 pub(crate) const DECLARED_KEY: &str = "mainstem.queue.declared_us";
 
-/// The consumers of an auto-delete queue subscribe to this. The leader knows only those with room or messages.
+/// The subject that consumers of an auto-delete queue subscribe to, to keep it alive. The leader knows only the consumers that
+/// have a pending request or unacknowledged messages.
 pub fn keeper_subject(queue: &StreamRef) -> String {
     format!("$AMQP.keeps.{}", queue.id().0)
 }
@@ -52,8 +53,8 @@ impl Backend {
         };
         self.runtime.spawn(async move {
             let (account, mut unused) = (this.node.accounts.get_or_create(queue.account()), 0);
-            // When the consumer left, by each leader's clock. Network delay makes it too early, never too late, so a
-            // declaration that came afterwards always keeps the queue.
+            // The time at which the consumer left, on each leader's clock. Network delay can only make the estimate too early,
+            // so a later declaration always keeps the queue.
             let mut left_us: HashMap<u64, u64> = HashMap::new();
             for check in 0..needed + spare {
                 let Ok(counts) = this.queues.counts(&queue).await else {
@@ -64,7 +65,8 @@ impl Backend {
                 *best = estimate.max(*best);
                 unused += 1;
                 if account.has_named_interest(keeper_subject(&queue).as_bytes()) {
-                    // It will probably stay, so declares need not wait. The first check may still see a closing connection.
+                    // The queue will probably stay, so declarations need not wait. The first check may still see a closing
+                    // connection.
                     departure.take_if(|_| check > 0);
                     unused = 0;
                 } else if counts.readers > 0 {
@@ -145,7 +147,7 @@ impl Queues {
         streams.refresh().await
     }
 
-    /// Carries out [`Order::Delete`](crate::orders::Order::Delete). Returns false if the queue is kept.
+    /// Executes [`QueueCommand::Delete`](crate::commands::QueueCommand::Delete). Returns false if the queue is kept.
     pub(crate) async fn delete_here(
         &self,
         account: &str,

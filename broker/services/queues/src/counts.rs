@@ -1,4 +1,4 @@
-//! What there is in a queue, and who reads it.
+//! Message and consumer counts of a queue, purging, and lookups of its settings.
 
 use std::collections::HashSet;
 
@@ -18,17 +18,17 @@ use crate::{names, permissions, policies};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Messages that nobody has.
+    /// Messages that are waiting for delivery.
     pub ready: u64,
-    /// Those who wait for messages, or have some.
+    /// Consumers with a pending request or unacknowledged messages.
     pub readers: u64,
-    /// Messages that clients have and did not acknowledge.
+    /// Messages that are delivered but not acknowledged.
     pub held: u64,
-    /// Messages that were delivered more than once, and are still there.
+    /// Messages still in the queue that were delivered more than once.
     pub redelivered: u64,
-    /// The leader's clock when it answered, in Unix microseconds; 0 if unknown.
+    /// The leader's clock when it responded, in Unix microseconds; 0 if unknown.
     pub clock_us: u64,
-    /// The node whose clock that is; 0 if unknown.
+    /// The leader's node ID; 0 if unknown.
     pub leader: u64,
 }
 
@@ -72,7 +72,7 @@ impl Counts {
         Ok(Self {
             ready: reader.varint()?,
             readers: reader.varint()?,
-            // Nodes of an older version do not say these.
+            // Older nodes omit these fields.
             held: reader.varint().unwrap_or_default(),
             redelivered: reader.varint().unwrap_or_default(),
             clock_us: reader.varint().unwrap_or_default(),
@@ -82,17 +82,19 @@ impl Counts {
 }
 
 impl Queues {
+    /// Requests the counts from the queue's leader.
+    ///
     /// # Errors
-    /// It is gone, or nobody leads it now.
+    /// The queue was deleted or has no leader.
     pub async fn counts(&self, stream: &StreamRef) -> Result<Counts, Error> {
         let answer = self.ask(stream, Order::Count).await?;
         Counts::read(&answer).map_err(|_| Error::NotAvailable)
     }
 
-    /// The same of a queue that this node leads, without taking it into use.
+    /// Returns the counts of a queue that this node leads, without activating its consumer.
     ///
     /// # Errors
-    /// It is gone, or another node leads it.
+    /// The queue was deleted, or another node leads it.
     pub async fn counts_here(&self, stream: &StreamRef) -> Result<Counts, Error> {
         let (account, name) = (stream.account(), stream.name());
         let consumers = self.streams()?.consumers_now(account, name, 0, 1).await?;
@@ -100,7 +102,7 @@ impl Queues {
         Ok(consumer.map_or_else(Counts::default, Counts::of))
     }
 
-    /// Removes all messages that nobody has. Gives how many there were.
+    /// Removes all ready messages and returns their number.
     ///
     /// # Errors
     /// As [`Queues::counts`].
@@ -111,20 +113,20 @@ impl Queues {
         Ok(before.ready)
     }
 
-    /// How long a queue lasts, as far as this node has heard.
+    /// The queue's lifetime, from this node's metadata.
     pub fn life_of(&self, stream: &StreamRef) -> Life {
         let streams = self.streams().ok();
         let metadata = streams.and_then(|streams| streams.metadata(stream.account(), stream.name()));
         metadata.map_or_else(Life::default, |metadata| Life::of_metadata(&metadata))
     }
 
-    /// The name of the policy that a queue has, as far as this node has heard.
+    /// The name of the queue's policy, from this node's metadata.
     pub fn policy_of(&self, stream: &StreamRef) -> Option<Box<str>> {
         let metadata = self.streams().ok()?.metadata(stream.account(), stream.name())?;
         policies::applied(&metadata)
     }
 
-    /// What a queue was told, as far as this node has heard.
+    /// The queue's arguments, from this node's metadata.
     pub fn arguments_of(&self, stream: &StreamRef) -> Arguments {
         let streams = self.streams().ok();
         let metadata = streams.and_then(|streams| streams.metadata(stream.account(), stream.name()));
@@ -157,7 +159,7 @@ impl Queues {
         let streams = self.streams()?;
         let info = streams.consumer_info(account, stream, CONSUMER).await?;
         let counts = Counts::of(&info);
-        // Where nobody is to get anything meanwhile, all go together.
+        // With no readers and nothing unacknowledged, the whole stream can be purged at once.
         if info.readers.is_empty() && info.num_ack_pending == info.num_returned {
             streams.purge(account, stream, PurgeOptions::default()).await?;
         } else {

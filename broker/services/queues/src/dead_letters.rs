@@ -1,7 +1,7 @@
-//! Dead letters: messages that a queue has no reader for any more go where its dead letter exchange leads, and leave the queue when
-//! they are stored there.
+//! Dead-lettering: routes rejected, expired and overflowing messages through the queue's dead-letter exchange. A message leaves
+//! its queue only once its copies are stored.
 //!
-//! What is not known to be stored is published again, under the same message id: the streams keep one of them.
+//! After an unknown outcome it is published again with the same message ID, which the destination streams deduplicate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::queues::Queues;
 use crate::topics::Subjects;
 use crate::{MAX_COPIED_BYTES, names, permissions, suspension, topics};
 
-/// How a queue's messages died, in the order of [`CAUSES`].
+/// Dead-lettered messages by cause, in the order of [`CAUSES`].
 #[derive(Debug, Default)]
 pub(crate) struct Toll([AtomicU64; CAUSES.len()]);
 
@@ -46,7 +46,7 @@ fn place_of(cause: Cause) -> usize {
     CAUSES.iter().position(|(of, _)| *of == cause).unwrap_or_default()
 }
 
-/// Publishes that are under way, and who waits for them.
+/// Dead-letter publishes that await their outcome.
 #[derive(Debug, Default)]
 pub(crate) struct UnderWay {
     last: AtomicU64,
@@ -54,7 +54,7 @@ pub(crate) struct UnderWay {
 }
 
 impl UnderWay {
-    /// A ticket, and where its outcome comes.
+    /// Returns a new ticket and the receiver for its outcome.
     pub(crate) fn begin(&self) -> (u64, oneshot::Receiver<Result<(), Error>>) {
         let number = self.last.fetch_add(1, Ordering::Relaxed);
         let (tell, outcome) = oneshot::channel();
@@ -62,10 +62,10 @@ impl UnderWay {
         (number, outcome)
     }
 
-    /// The outcome of a publish is known. Nobody may wait for it.
+    /// Reports a ticket's outcome to its waiter, if there is one.
     pub(crate) fn end(&self, number: u64, outcome: Result<(), Error>) {
         if let Some(tell) = self.lock().remove(&number) {
-            // Who waited may be gone.
+            // The receiver may have been dropped.
             let _ = tell.send(outcome);
         }
     }
@@ -75,30 +75,30 @@ impl UnderWay {
     }
 }
 
-/// Where the dead letters of a queue go.
+/// A queue's dead-letter settings.
 struct Way {
     account: Arc<str>,
     queue: String,
     exchange: Box<str>,
-    /// `None`: letters keep their own.
+    /// `None`: messages keep their original routing key.
     key: Option<Box<str>>,
-    /// One that no queue takes waits until one does. Otherwise it is dropped.
+    /// Keeps an unroutable message until a queue is bound for it, instead of dropping it.
     keeps_unrouted: bool,
     /// The queue's owners, if the messages choose the routing key. A policy's exchange does not lift their deny rules.
     owners: Vec<Principal>,
 }
 
-/// Queues that were looked up, by their names.
+/// Cache of queue lookups by name.
 type Found = HashMap<Box<str>, Option<StreamRef>>;
 
-/// A letter on its way to one queue.
+/// A dead letter's copy for one queue.
 struct Copy {
     to: StreamRef,
     subject: String,
     headers: Vec<u8>,
 }
 
-/// Where a letter goes.
+/// The destinations of a dead letter.
 #[derive(Default)]
 struct Routed {
     copies: Vec<Copy>,
@@ -149,13 +149,13 @@ impl Queues {
 
     /// As [`Outlet::died`](mainstem_streams::Outlet::died).
     pub fn died(&self, queue: &StreamRef, cause: Cause, count: u64) {
-        // What waits for its time is alive.
+        // Expiry from a delay queue is not a death.
         if !delays::is_one(queue) {
             self.toll.0[place_of(cause)].fetch_add(count, Ordering::Relaxed);
         }
     }
 
-    /// Messages that nobody got any more since the start, of queues that this node led, by what RabbitMQ calls the reason.
+    /// Messages that died since startup in queues that this node led, by RabbitMQ's reason name.
     pub fn toll(&self) -> [(&'static str, u64); CAUSES.len()] {
         let mut at = 0;
         CAUSES.map(|(_, reason)| {
@@ -175,8 +175,8 @@ impl Queues {
         safe.into_iter().for_each(|seq| letters.settle(seq));
     }
 
-    /// Sends letters of a queue where these go. Gives those that are safe there, or that nobody wants. With `mark`, their numbers
-    /// are theirs alone.
+    /// Publishes dead letters to their destinations. Returns the sequences of those that were stored or dropped, and so may
+    /// leave the queue. `id_prefix` makes their message IDs unique.
     pub(crate) async fn post(&self, queue: &StreamRef, letters: &[DeadLetter], mark: &str) -> Vec<u64> {
         let mut safe = Vec::new();
         let Ok(streams) = self.streams() else { return safe };
@@ -197,7 +197,7 @@ impl Queues {
         for (letter, routed) in letters.iter().zip(&routed) {
             let routed = match routed {
                 Some(routed) => routed,
-                // One that waits for a binding does not hold up the others.
+                // A message that is waiting for a binding does not block the others.
                 None if way.keeps_unrouted => continue,
                 None => break,
             };
@@ -244,7 +244,7 @@ impl Queues {
         safe
     }
 
-    /// What a letter is to the queues that get it. `None`: that is not known now.
+    /// Resolves a dead letter's copies and updates its death headers. Returns `None` if it cannot be routed yet.
     async fn copies(
         &self,
         streams: &Streams,
@@ -299,7 +299,8 @@ impl Queues {
         is_sent.then_some(routed)
     }
 
-    /// The queues that an exchange leads to, and the subjects if it leads to `amq.topic`. `None`: that is not known now.
+    /// Returns the queues that an exchange routes to, and the subjects if it reaches `amq.topic`. Returns `None` if the topology
+    /// is unavailable.
     async fn route(
         &self,
         account: &str,
@@ -336,8 +337,8 @@ impl Queues {
         }
     }
 
-    /// What a message is that has waited in a queue of the broker's own: there is another one for the rest of its time, or it goes where
-    /// its exchange sends it.
+    /// Routes a message that expired from a delay queue: to the next delay queue if time remains, otherwise through its original
+    /// exchange.
     async fn after_delay(
         &self,
         streams: &Streams,
@@ -389,14 +390,14 @@ impl Queues {
         message.conditions.msg_id = id.as_bytes();
         match batch.to(&copy.to, 1, bytes) {
             Ok(mut publishing) => publishing.push(&message, &number.to_le_bytes()),
-            // Whoever waits is told that it is not stored.
+            // Dropping the sender tells the waiter that the copy was not stored.
             Err(_) => drop(self.under_way.lock().remove(&number)),
         }
         outcome
     }
 }
 
-/// A message as it goes to queues, as far as they are there. `None`: that is not known now.
+/// Builds a copy for each named queue that exists. Returns `None` if a lookup fails.
 async fn copies_to(
     streams: &Streams,
     account: &str,
@@ -457,7 +458,7 @@ impl Way {
     }
 }
 
-/// The message will never be stored: it would hold up all behind it.
+/// Whether the copy can never be stored. It is then logged and dropped, so that it does not block later messages.
 fn is_for_ever(error: &Error, queue: &str) -> bool {
     let is_for_ever = matches!(error, Error::MessageTooLarge);
     if is_for_ever {

@@ -15,7 +15,8 @@ use crate::permissions::{self, Denied};
 use crate::queues::{QueueError, Queues, Wish};
 
 impl Queues {
-    /// Finds or creates a queue. A wish without arguments finds an existing queue without the permission to declare it.
+    /// Finds or creates a queue. A declaration without arguments may find an existing queue even without permission to create
+    /// it.
     pub async fn queue(&self, who: &Principal, wish: &Wish) -> Result<StreamRef, QueueError> {
         let account = &who.account().name;
         self.check_enabled(account)?;
@@ -61,7 +62,7 @@ impl Queues {
         Ok(queue)
     }
 
-    /// Whether `who` may consume from the queue, and have it collect what `wish` subscribes to.
+    /// Checks that the principal may consume from the queue, and may have it collect the declared topics.
     pub fn check_subscription(&self, who: &Principal, wish: &Wish) -> Result<(), QueueError> {
         if self.has_other_topics(&who.account().name, wish) {
             return Err(Error::StreamNameInUse.into());
@@ -86,7 +87,7 @@ impl Queues {
         )
     }
 
-    /// Deletes the queue that `wish` has found, with its messages and bindings.
+    /// Deletes a declared queue, with its messages and bindings.
     pub async fn delete(&self, who: &Principal, wish: &Wish, queue: &StreamRef) -> Result<(), QueueError> {
         permissions::delete_queue(who, wish)?;
         Ok(self.expire(queue).await?)
@@ -97,7 +98,8 @@ impl Queues {
         self.expire_unless_declared(queue, u64::MAX).await
     }
 
-    /// Keeps an auto-delete queue that a client of any node has declared since this time of the leader, and may have published to.
+    /// Deletes an auto-delete queue unless a client on any node has declared it since `since_us` (on the leader's clock), and so
+    /// may have published to it.
     pub(crate) async fn expire_unless_declared(&self, queue: &StreamRef, since_us: u64) -> Result<(), Error> {
         let (id, since_us) = (queue.id().0.to_string(), since_us.to_string());
         match self
@@ -109,7 +111,7 @@ impl Queues {
             Err(error) => return Err(error),
         }
         let unbound = match self.topology(queue.account()).await {
-            // The bindings may already be those of a successor.
+            // The name was reused, so the bindings may belong to the new queue.
             Ok(_)
                 if self
                     .streams()?
@@ -180,7 +182,7 @@ impl Queues {
             .await
     }
 
-    /// Creates the [`Wish::binding`] of a subscription whose queue exists.
+    /// Creates the [`QueueDeclaration::binding`] of a subscription whose queue exists.
     pub async fn bind_subscription(&self, who: &Principal, wish: &Wish) -> Result<(), QueueError> {
         self.check_subscription(who, wish)?;
         let Some(link) = link_of(wish) else { return Ok(()) };

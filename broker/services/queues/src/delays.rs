@@ -1,8 +1,8 @@
-//! Messages that wait until they are due, on disk and on all replicas.
+//! Delayed messages, stored durably and replicated until they are due.
 //!
-//! They wait in queues of the broker's own, of which each keeps all that it has for the same time: so the first one in line is the
-//! first one that has to go, and nobody needs a timer a message. A queue has most of a message's time, and hands it on to one that has
-//! most of what is left. Messages of one delay take the same queues, and so keep their order.
+//! They wait in internal queues that each have a fixed TTL, so the head of a queue always expires first and no per-message timer
+//! is needed. A message waits in the queue that covers most of its delay, then moves to the one that covers most of the
+//! remainder. Messages with the same delay pass through the same queues, and so keep their order.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,12 +14,12 @@ use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, Value};
 use crate::names;
 use crate::queues::{QueueError, Queues, Wish};
 
-/// Begins the names of the queues where messages wait. Clients can not make such ones.
+/// Name prefix of delay queues. Clients cannot create such queues.
 const NAME: &str = "amq.delay.";
 
-/// What is left of a message's time and is less than this is waited for at once.
+/// A remaining delay up to this long is slept off instead of using another queue.
 const SHORT_MS: u64 = 16;
-/// A message that has fallen further behind its time leaves the queues of its delay, and catches up.
+/// A message that is further behind schedule than this leaves its planned sequence of queues to catch up.
 const MAX_LATE_MS: u64 = 1000;
 
 fn now_ms() -> u64 {
@@ -27,18 +27,18 @@ fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The time of the next queue: that of few queues, and more than three quarters of what is left.
+/// The TTL of the next delay queue: `left_ms` rounded down to three significant bits. That needs few queues and covers more than
+/// three quarters of the delay.
 fn step_ms(left_ms: u64) -> u64 {
     let digits = u64::BITS - left_ms.leading_zeros();
     left_ms & (u64::MAX << digits.saturating_sub(3))
 }
 
-/// The name of the queue where a message waits first.
+/// The name of the first delay queue for a remaining delay.
 fn name_of(left_ms: u64) -> String {
     format!("{NAME}{}", step_ms(left_ms.max(1)))
 }
 
-/// Messages wait there until they are due.
 pub(crate) fn is_one(queue: &StreamRef) -> bool {
     is_name(&names::name_of(queue))
 }
@@ -47,7 +47,7 @@ pub(crate) fn is_name(queue: &str) -> bool {
     queue.starts_with(NAME)
 }
 
-/// The headers of a message that is to wait for so long.
+/// Adds the due time to the headers of a message delayed by `delay_ms`.
 pub fn delayed(block: &[u8], delay_ms: u64) -> Vec<u8> {
     with_due(block, now_ms().saturating_add(delay_ms))
 }
@@ -56,12 +56,12 @@ fn number(block: &[u8], name: &str) -> Option<u64> {
     std::str::from_utf8(value(block, name)?).ok()?.parse().ok()
 }
 
-/// What is left of a message's time.
+/// The time remaining until the message is due.
 pub(crate) fn left(block: &[u8]) -> Duration {
     Duration::from_millis(due_ms(block).unwrap_or(0).saturating_sub(now_ms()))
 }
 
-/// By what time the next queue is chosen for a message that leaves this one; `None`: it needs none.
+/// The remaining delay that selects the next queue for a message leaving `queue`; `None` if it needs no further queue.
 pub(crate) fn next_ms(queue: &str, block: &[u8], left: Duration) -> Option<u64> {
     let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     let waited_ms = queue.strip_prefix(NAME).and_then(|step| step.parse().ok());
@@ -71,7 +71,7 @@ pub(crate) fn next_ms(queue: &str, block: &[u8], left: Duration) -> Option<u64> 
     Some(in_time.unwrap_or(left_ms)).filter(|next_ms| *next_ms > SHORT_MS)
 }
 
-/// What is left of a delay behind the queue of that time, if no time is lost between queues.
+/// The delay that remains after the queue with TTL `waited_ms`, assuming that no time is lost between queues.
 fn planned_ms(delay_ms: u64, waited_ms: u64) -> u64 {
     let mut left_ms = delay_ms;
     while left_ms > 0 && step_ms(left_ms) >= waited_ms {
@@ -81,13 +81,13 @@ fn planned_ms(delay_ms: u64, waited_ms: u64) -> u64 {
 }
 
 impl Queues {
-    /// The queue where a message waits first that has so much time left, if this node knows of it.
+    /// The first delay queue for `left_ms`, if this node knows of it.
     pub fn known_delay(&self, account: &str, left_ms: u64) -> Option<StreamRef> {
         let streams = self.streams().ok()?;
         streams.find(account, &names::stream_of(&name_of(left_ms))).ok()
     }
 
-    /// The same; it is made if there is none.
+    /// Finds or creates the first delay queue for `left_ms`.
     ///
     /// # Errors
     /// As [`Queues::queue`].
@@ -136,7 +136,7 @@ mod tests {
         }
         assert_eq!(next(192, 1500, 3), Some(28));
         assert_eq!(next(28, 1500, 0), None);
-        // After a pause of the broker, and by a clock that is behind: neither much later than it is due, nor before.
+        // After a broker pause, or with a slow clock, a message is neither early nor much too late.
         assert_eq!(next(57_344, 60_000, 1700), Some(2656));
         assert_eq!(next(57_344, 60_000, 1600), Some(1600));
         assert_eq!(next(57_344, 60_000, 0), None);

@@ -1,25 +1,25 @@
-//! What comes to the inbox of who reads a queue.
+//! Delivery metadata and status notices, encoded in the reply subject of messages to a reader's inbox.
 
 use bytes::Bytes;
 use mainstem_streams::{Ack, AckKind, Lead, Said, StreamRef, Streams};
 
 use crate::queues::CONSUMER;
 
-/// Nodes of an older version that lead a queue deliver as to any client, which is told the same with this before it.
+/// A leader on an older version sends a JetStream ack subject instead, with this prefix and the same fields.
 const OF_OLDER: &str = "$JS.ACK.";
 
-/// A delivery of the queue's consumer.
+/// Identifies one delivery of the queue's consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Held {
     pub seq: u64,
     pub consumer_seq: u64,
     pub delivered: u64,
-    /// Nodes of an older version do not say it.
+    /// The default if the leader runs an older version.
     pub lead: Lead,
 }
 
 impl Held {
-    /// Says what became of it. `reply`: where that is confirmed.
+    /// Acknowledges the delivery with `kind`. If `reply` is set, the confirmation is sent there.
     #[inline]
     pub fn say(self, streams: &Streams, stream: &StreamRef, kind: AckKind, reply: Option<Bytes>) {
         let ack = Ack {
@@ -34,23 +34,23 @@ impl Held {
     }
 }
 
-/// What comes to an inbox, in the place of a reply subject.
+/// The contents of the reply subject of an inbox message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word {
     Message {
         held: Held,
         timestamp_ns: u64,
-        /// Messages that wait behind it.
+        /// Messages remaining in the queue after this one.
         left: u64,
     },
-    /// The request is over.
+    /// The pull request has ended.
     Again,
-    /// There is no such consumer.
+    /// The queue's consumer does not exist.
     Gone,
 }
 
 impl Word {
-    /// Appends it. There is one for each delivery.
+    /// Appends the encoded notice. This runs for every delivery.
     pub fn write(self, out: &mut Vec<u8>) {
         let (held, timestamp_ns, left) = match self {
             Self::Message {
@@ -106,7 +106,7 @@ impl Word {
         let mut numbers = reply.split(|&byte| byte == b'.').map(number);
         let mut next = || numbers.next()?;
         let (seq, consumer_seq, delivered, timestamp_ns) = (next()?, next()?, next()?, next()?);
-        // Nodes of an older version say less.
+        // Older nodes omit these fields.
         let [left, group, term] = [(); 3].map(|()| next().unwrap_or_default());
         let lead = Lead {
             group: group.try_into().ok()?,

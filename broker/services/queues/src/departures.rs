@@ -1,7 +1,7 @@
-//! Queues that may be about to go with a consumer or a connection of this node.
+//! Tracks queues that may be about to be deleted because a consumer or connection on this node has left.
 //!
-//! They go a moment after the client was answered. Whoever declares one again meanwhile waits for that: else it would get the queue that
-//! is going, and lose it with all that it has sent there.
+//! Deletion happens shortly after the client gets its response. A redeclaration in between must wait for it; otherwise the
+//! client would get the doomed queue and lose everything that it published there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
-/// How long departures are waited for, and time between two looks.
+/// Maximum wait for pending deletions, and the polling interval.
 const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// An account, a queue, and a number. Each departure stands once with its queue, and once without.
+/// Account, queue and sequence number. Each deletion has two keys: one with its queue, and one without for account-wide waits.
 type Key = (Box<str>, Option<Box<str>>, u64);
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub struct Departures {
     under_way: Mutex<BTreeSet<Key>>,
 }
 
-/// It is over when it is dropped.
+/// Marks a deletion as pending until dropped.
 pub struct Departure {
     of: Arc<Departures>,
     keys: [Key; 2],
@@ -41,7 +41,7 @@ impl Departures {
         }
     }
 
-    /// Waits for those of a queue that have begun; `None`: of all queues of the account.
+    /// Waits for the deletions already pending for `queue`, or for the whole account if `None`.
     pub async fn wait(&self, account: &str, queue: Option<&str>) {
         let key = |number| -> Key { (account.into(), queue.map(Into::into), number) };
         let begun = key(0)..key(self.next.load(Ordering::Relaxed));

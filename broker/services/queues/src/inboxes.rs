@@ -1,4 +1,4 @@
-//! Where consumers of queues deliver: each reader has an inbox, and whoever listens there owns what came to it.
+//! Reader inboxes: the subjects that queue consumers deliver to. The inbox identifies the owner of each delivery.
 
 use std::sync::Arc;
 
@@ -7,28 +7,29 @@ use mainstem_streams::{Delivery, Room, Status, Target};
 
 use crate::delivery::{Held, Word};
 
-/// Begins the inboxes of each side.
+/// Inbox prefixes, indexed by [`ReaderKind`].
 const INBOXES: [&str; 3] = ["$STOMP.queue.", "$AMQP.queue.", "$AMQP.get."];
 
-/// Stands between the number of a reader and its priority, if it has one.
+/// Separates a reader's number from its optional priority.
 const PRIORITY: char = 'p';
 
-/// Stands between the number of a reader and its selector, if it has one, which is written in hexadecimal digits.
+/// Separates a reader's number from its optional hex-encoded selector.
 const SELECTOR: char = 's';
 
-/// The longest selector of a reader: it goes with each request and each delivery.
+/// Maximum selector length. The selector is part of the inbox, so it travels with every request and delivery.
 pub const MAX_SELECTOR_BYTES: usize = 1024;
 
-/// Who reads: clients of a front.
+/// The protocol operation that a reader serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Stomp,
     Amqp,
-    /// The same, one message at a time: they are no consumers.
+    /// AMQP `basic.get`, which does not count as a consumer.
     AmqpGet,
 }
 
-/// The inbox of a reader, whose number is new to the connection. `start`: the process. An empty `selector`: none.
+/// Builds a reader's inbox. `process_id` identifies this process, `reader` is unique within the connection, and `selector` may
+/// be empty.
 pub fn inbox_of(side: Side, start: u64, conn: u64, (reader, priority, selector): (u32, i64, &str)) -> String {
     let mut inbox = format!("{}{start:016x}.{conn}.{reader}", INBOXES[side as usize]);
     if !selector.is_empty() {
@@ -41,7 +42,7 @@ pub fn inbox_of(side: Side, start: u64, conn: u64, (reader, priority, selector):
     }
 }
 
-/// What an inbox says of its reader.
+/// The last token of an inbox: the reader's number, selector and priority.
 fn reader_of(inbox: &[u8]) -> Option<&str> {
     let reader = inbox
         .rsplit(|&byte| byte == b'.')
@@ -56,14 +57,14 @@ pub fn urgency(inbox: &[u8]) -> i64 {
     priority.unwrap_or_default()
 }
 
-/// The selector of whoever listens at an inbox, as that one wrote it.
+/// Decodes the selector from an inbox, if it has one.
 pub fn selector_of(inbox: &[u8]) -> Option<String> {
     let digits = reader_of(inbox)?.split_once(SELECTOR)?.1.split(PRIORITY).next()?;
     let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
     String::from_utf8((0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?).ok()
 }
 
-/// Where all acknowledgements of a connection are confirmed.
+/// The subject filter on which all of a connection's acknowledgements are confirmed.
 pub fn confirmations_of(side: Side, start: u64, conn: u64) -> String {
     let front = match side {
         Side::Stomp => "$STOMP",
@@ -72,13 +73,14 @@ pub fn confirmations_of(side: Side, start: u64, conn: u64) -> String {
     format!("{front}.*.{start:016x}.{conn}.*.*")
 }
 
-/// The connection and the number of what is confirmed.
+/// The connection ID and confirmation number of a run, if it is a confirmation.
 pub fn confirmed(run: &Run<'_>) -> Option<(u64, u64)> {
     let mut entries = run.entries.iter();
     entries.find_map(|entry| confirmation(run.subject, run.reply(entry), run.body(entry)))
 }
 
-/// A confirmation is empty. That nobody answers (a status) or that there is no consumer (a [`Word`]) comes to the same subject.
+/// A confirmation has no body and no reply subject. That distinguishes it from a no-responders status or an [`InboxNotice`] on
+/// the same subject.
 fn confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)> {
     if !reply.is_empty() || !body.is_empty() {
         return None;
@@ -88,18 +90,18 @@ fn confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)>
     Some((conn.parse().ok()?, number.parse().ok()?))
 }
 
-/// The inbox is that of a consumer.
+/// Whether the inbox belongs to a consumer rather than to a `basic.get`.
 #[inline]
 pub fn is_of_consumer(inbox: &[u8]) -> bool {
     !inbox.starts_with(INBOXES[Side::AmqpGet as usize].as_bytes())
 }
 
-/// Deliveries to this subject are for readers of queues.
+/// Whether the subject is a queue reader's inbox.
 pub fn is_inbox(subject: &[u8]) -> bool {
     INBOXES.iter().any(|begin| subject.starts_with(begin.as_bytes()))
 }
 
-/// Takes what the consumers of queues have to say to those who read them.
+/// Publishes the deliveries and statuses of queue consumers to reader inboxes.
 pub struct Inboxes {
     node: Arc<Node>,
     /// Closed while readers are behind.
@@ -146,7 +148,7 @@ impl Inboxes {
         }
     }
 
-    /// As [`Outlet::status`](mainstem_streams::Outlet::status): a request for messages is over.
+    /// As [`Outlet::status`](mainstem_streams::Outlet::status): tells the reader that its pull request has ended.
     pub fn status(&self, to: &Target, status: &Status) {
         let word = match status {
             Status::Heartbeat { .. } | Status::FlowControl { .. } => return,

@@ -1,7 +1,8 @@
-//! Queues as streams, for every front that has them: each is a work-queue stream with one consumer, which all share that read it.
+//! Queues built on streams, shared by all frontends that have them. A queue is a work-queue stream with one consumer that all
+//! its readers share.
 //!
-//! Owns their names, what they can be told, how they are made and removed, who reads them and what they have.
-//! It also owns the permission rules for queues, exchanges and bindings. It must never know a protocol's frames.
+//! Owns queue names, arguments, creation, deletion and consumption, and the permission rules for queues, exchanges and bindings.
+//! It must not know any protocol's frames.
 
 mod arguments;
 mod cleanup;

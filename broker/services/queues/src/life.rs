@@ -1,4 +1,4 @@
-//! How long a queue lasts, and whose it is. It stands in the metadata of the queue's stream.
+//! A queue's lifetime and exclusive owner, stored in the metadata of its stream.
 
 use mainstem_streams::config::{Metadata, Storage};
 
@@ -8,15 +8,16 @@ const OWNER: &str = "mainstem.queue.owner";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Life {
-    /// Its messages are gone when all nodes that have it restart.
+    /// The messages are lost when all of the queue's replicas restart.
     pub is_transient: bool,
-    /// It is to go with its last reader.
+    /// The queue is deleted when its last consumer leaves.
     pub is_auto_delete: bool,
-    /// It is to go with this connection, and nobody else may read or change it.
+    /// The connection of an exclusive queue. Only it may read or change the queue, which is deleted when it closes.
     pub owner: Option<Box<str>>,
 }
 
-/// The owner of a queue listens here while it is there, for all nodes to see. Nobody publishes to it.
+/// The subject that an exclusive queue's connection subscribes to, so that all nodes can see that it is alive. Nothing is
+/// published to it.
 pub fn owner_subject(owner: &str) -> String {
     format!("$AMQP.owner.{owner}")
 }
@@ -37,7 +38,7 @@ impl Life {
         }
     }
 
-    /// Where its messages are kept: nobody needs them behind a restart if the queue itself is gone then.
+    /// Transient and exclusive queues do not survive a restart, so their messages are kept in memory.
     pub(crate) fn storage(&self) -> Storage {
         match self.is_transient || self.owner.is_some() {
             true => Storage::Memory,

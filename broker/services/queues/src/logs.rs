@@ -1,4 +1,4 @@
-//! Queues of the type `stream`: what was read stays, and each reader goes through it from where it likes.
+//! Stream queues (`x-queue-type: stream`): consumed messages are kept, and each reader starts at an offset of its choice.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,22 +15,22 @@ use tokio::task::AbortHandle;
 use crate::delivery::{Held, Word};
 use crate::queues::Queues;
 
-/// Metadata of their streams.
+/// The metadata key that marks a stream queue.
 const LOG: &str = "mainstem.queue.log";
 
-/// Time between two tries where nobody can say what is in a stream.
+/// Retry delay while the stream is unavailable.
 const PAUSE: Duration = Duration::from_millis(100);
-/// So often it is looked whether a replica of a log that was made just now is there.
+/// Attempts to find the local replica of a newly created stream queue.
 const TRIES: usize = 20;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// After this much, a reader's client has to catch up.
+/// After delivering this many bytes, a reader waits for its client to catch up.
 const BURST_BYTES: usize = 1 << 20;
 
 /// Selects the messages of a stream queue by their `x-stream-filter-value`.
 #[derive(Clone, Debug, Default)]
 pub struct StreamFilter {
-    /// Without any, all messages match.
+    /// If empty, all messages match.
     pub values: Vec<Box<str>>,
     /// Messages without the header match too.
     pub match_unfiltered: bool,
@@ -52,22 +52,22 @@ impl StreamFilter {
     }
 }
 
-/// Where a reader begins.
+/// A reader's start position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Offset {
     First,
     Last,
-    /// With what comes from now on.
+    /// The next message published.
     #[default]
     Next,
-    /// The first message has 0.
+    /// A zero-based offset.
     At(u64),
-    /// With what came since then, in nanoseconds since the Unix epoch.
+    /// The first message stored at or after this time, in nanoseconds since the Unix epoch.
     Since(u64),
 }
 
 impl Offset {
-    /// `first`, `last`, `next`, how long ago as in `7D`, or, as in headers of STOMP, `offset=5` and `timestamp=1700000000`.
+    /// Parses `first`, `last`, `next`, an age such as `7D`, or STOMP's `offset=5` and `timestamp=1700000000`.
     pub fn read(text: &str) -> Option<Self> {
         match text {
             "first" => return Some(Self::First),
@@ -91,7 +91,8 @@ impl Offset {
     }
 }
 
-/// The stream is such a queue. Those that an earlier version made are queues as all others, whatever type they were told.
+/// Whether the metadata marks a stream queue. Queues created by earlier versions are ordinary queues, even if declared with that
+/// type.
 pub fn is_log(metadata: &Metadata) -> bool {
     metadata.contains_key(LOG)
 }
@@ -118,7 +119,7 @@ pub(crate) fn interval_ns(text: &str) -> Option<u64> {
     number.checked_mul(seconds)?.checked_mul(SECOND_NS)
 }
 
-/// A reader's way through a log. It ends when this is dropped.
+/// A reader's position and credit in a stream queue. Dropping it stops delivery.
 pub struct Course {
     credit: Arc<Semaphore>,
     caught_up: Arc<Notify>,
@@ -132,7 +133,7 @@ impl Drop for Course {
 }
 
 impl Course {
-    /// Nothing comes before somebody takes it.
+    /// Starts the delivery task. Nothing is delivered until credit is granted.
     pub fn begin(
         runtime: &Handle,
         (streams, node): (&Arc<Streams>, &Arc<Node>),
@@ -169,20 +170,20 @@ impl Course {
         }
     }
 
-    /// Little is buffered for the client.
+    /// Signals that the client has caught up.
     #[inline]
     pub fn resume(&self) {
         self.caught_up.notify_one();
     }
 
-    /// So many more messages may come.
+    /// Allows `count` more deliveries.
     pub fn take(&self, count: u32) {
         self.credit.add_permits(count as usize);
     }
 }
 
 impl Queues {
-    /// Whether this node has a replica of the log. Brings it up to date, which a new reader relies on.
+    /// Whether this node has a replica of the stream queue. Also brings it up to date, which a new reader relies on.
     pub async fn is_readable_here(&self, log: &StreamRef) -> bool {
         for _ in 0..TRIES {
             let streams = self.streams().ok();
@@ -224,7 +225,7 @@ impl Follower {
             if ended == Error::StreamNotFound {
                 return self.tell(Word::Gone, b"", b"");
             }
-            // It is moving, or this node has just come.
+            // The stream is moving, or this node has only just joined.
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -259,11 +260,11 @@ impl Follower {
         streams.tail(account, name, seq)
     }
 
-    /// Delivers for as long as there is something to read. Gives why there is not.
+    /// Delivers messages until an error occurs, and returns that error.
     async fn follow(&self, tail: &mut Tail) -> Error {
         let mut burst_bytes = 0;
         loop {
-            // It is closed with the task only.
+            // The semaphore is never closed while this task runs.
             let Ok(permit) = self.credit.acquire().await else {
                 return Error::NotAvailable;
             };

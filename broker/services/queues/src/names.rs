@@ -1,4 +1,4 @@
-//! What the stream of a queue is called, and what it captures.
+//! Maps queue names to stream names and subjects.
 
 use mainstem_core::address;
 use mainstem_core::reserved;
@@ -6,18 +6,18 @@ use mainstem_streams::StreamRef;
 use mainstem_streams::config::StreamConfig;
 use mainstem_text::url::percent_decode_stored as unescape;
 
-/// Stands before the name of a queue: in its stream's name, and in its subject.
+/// Prefixes of a queue's stream name and of its subject.
 pub(crate) const STREAM: &str = reserved::QUEUE_PREFIX;
 const SUBJECT: &str = "$QUEUE.";
-/// Stands between the subject of a queue and those of topics that it gets a copy of.
+/// Separates a queue's subject from the subject of a topic message that it collects.
 pub const TOPICS: &str = ".topic.";
 
-/// The stream of a queue.
+/// The stream name for a queue name.
 pub fn stream_of(name: &str) -> String {
     token(STREAM, name)
 }
 
-/// The queue of a stream.
+/// The queue name for a stream.
 pub fn name_of(stream: &StreamRef) -> String {
     queue_of(stream.name()).unwrap_or_default()
 }
@@ -27,17 +27,18 @@ pub fn queue_of(stream: &str) -> Option<String> {
     stream.strip_prefix(STREAM).map(unescape)
 }
 
-/// What is published to a queue has this subject.
+/// The subject for publishing to a queue.
 pub fn subject_of(name: &str) -> String {
     token(SUBJECT, name)
 }
 
-/// Who may write to an exchange may publish to this subject, who may read it subscribe. Nothing is published there.
+/// The subject that represents an exchange in permissions: publish means write access, subscribe means read access. Nothing is
+/// published to it.
 pub fn subject_of_exchange(name: &str) -> String {
     token("$EXCHANGE.", name)
 }
 
-/// What is published to the queue of this stream has this subject.
+/// The subject for publishing to the queue that this stream holds.
 pub fn subject_of_stream(stream: &StreamRef) -> String {
     subject_of_name(stream.name())
 }
@@ -47,7 +48,7 @@ pub(crate) fn subject_of_name(stream: &str) -> String {
     [SUBJECT, name].concat()
 }
 
-/// What a queue got from topics has their subjects behind this.
+/// The subject prefix of the topic messages that a queue collects.
 pub fn topics_of(stream: &StreamRef) -> String {
     subject_of_stream(stream) + TOPICS
 }
@@ -70,12 +71,12 @@ pub(crate) fn is_queue_name(stream: &str) -> bool {
     stream.starts_with(STREAM)
 }
 
-/// A name as a part of the name of a stream, behind `prefix`. Each message asks for some.
+/// Escapes `name` as a single token and prepends `prefix`. This is on the per-message path.
 fn token(prefix: &str, name: &str) -> String {
     let mut token = Vec::with_capacity(prefix.len() + name.len());
     token.extend_from_slice(prefix.as_bytes());
     address::to_stream_name(name.as_bytes(), &mut token);
-    // What is escaped is ASCII: text stays text.
+    // Only ASCII bytes are escaped, so the result is valid UTF-8.
     String::from_utf8(token).unwrap_or_default()
 }
 

@@ -1,30 +1,30 @@
-//! What the node that leads a queue does for others, as they ask it.
+//! Commands that any node sends to a queue's leader, and their encoding.
 
 use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
 
-/// Begins each question to another node: others begin theirs otherwise.
+/// First byte of each request, which distinguishes it from those of other services.
 const MARK: u8 = mainstem_streams::Service::Queues as u8;
 const VERSION: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// A name marks the declaration of an auto-delete queue.
+    /// Creates the queue's consumer. A `name` argument marks the declaration of an auto-delete queue.
     MakeConsumer,
-    /// Optionally followed by the stream's ID, and the time (Unix microseconds) from which a declaration keeps the queue.
-    /// The answer is empty if it was deleted.
+    /// Optionally followed by the stream's ID, and the time (Unix microseconds) from which a declaration keeps the queue. The
+    /// response is empty if the queue was deleted.
     Delete,
     Count,
     Purge,
-    /// Go by the policy that fits.
+    /// Applies the matching policy to the queue.
     Govern,
-    /// Keep a policy, or forget it: its name follows, and what it says.
+    /// Stores or removes a policy. Followed by its name, and by its JSON unless it is being removed.
     Policy,
-    /// Add the named user to the owners; without a name, remove them all (format 4).
+    /// Adds the named user to the owners; without a name, removes them all (format 4).
     AddOwner,
 }
 
-/// What was asked of a stream.
+/// A decoded command for one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Asked<'a> {
     pub(crate) account: &'a str,

@@ -11,9 +11,9 @@ use crate::life::owner_subject;
 use crate::names::stream_of;
 use crate::queues::Backend;
 
-/// Time between two looks for queues whose owners are gone.
+/// Interval between sweeps for exclusive queues whose owners have disconnected.
 const LOOK: Duration = Duration::from_secs(60);
-/// Streams that are looked at together.
+/// Page size for listing streams and bindings.
 const PAGE: usize = 1_024;
 
 impl Backend {
@@ -25,12 +25,12 @@ impl Backend {
     }
 }
 
-/// The connection that a queue belongs to is there.
+/// Whether the connection that owns an exclusive queue is still open.
 pub(crate) fn is_owner_there(account: &Account, owner: &str) -> bool {
     account.has_named_interest(owner_subject(owner).as_bytes())
 }
 
-/// Removes the bindings of queues that a node which is alone had in memory, and has no more.
+/// Removes the bindings of the in-memory queues that a standalone node lost when it restarted.
 async fn forget_lost(store: &Backend) {
     for account in store.streams.accounts() {
         if store.streams.find(&account, mainstem_exchanges::STREAM).is_err() {
@@ -56,7 +56,7 @@ async fn forget_lost(store: &Backend) {
     }
 }
 
-/// Removes queues whose owners were lost with their nodes.
+/// Periodically deletes exclusive queues whose owners were lost with their nodes.
 async fn sweep(store: Weak<Backend>) {
     let alone = store.upgrade().filter(|store| !store.streams.is_clustered());
     if let Some(store) = alone {
@@ -85,7 +85,7 @@ async fn sweep(store: Weak<Backend>) {
                         let owner = store.queues.life_of(&stream).owner;
                         let is_lost = owner.is_some_and(|owner| !is_owner_there(&of_core, &owner))
                             && store.streams.place_of(&stream) == Place::Here;
-                        // Another node may be cut off for a moment.
+                        // The owner's node may be briefly unreachable, so a cluster waits for a second sweep.
                         if is_lost && store.streams.is_clustered() && !lost.contains(&stream.id()) {
                             found.insert(stream.id());
                         } else if is_lost && let Err(error) = store.queues.expire(&stream).await {

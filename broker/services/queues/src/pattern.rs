@@ -4,7 +4,7 @@ use regex::{Error, Regex, RegexBuilder};
 
 const MAX_COMPILED_BYTES: usize = 1 << 20;
 const MAX_ASSERTIONS: usize = 8;
-/// How each assertion opens, whether it looks behind, and whether it must match.
+/// Each assertion's opening syntax, whether it is a look-behind, and whether it is positive.
 const ASSERTIONS: [(&str, bool, bool); 4] = [
     ("(?=", false, true),
     ("(?!", false, false),

@@ -1,7 +1,8 @@
-//! Policies: what queues are told by their names, besides what those tell them who declare them.
+//! Policies: arguments that apply to queues by name pattern, in addition to their declared arguments.
 //!
-//! All of an account's stand in the metadata of its stream `$POLICIES`, which holds no messages: so every node knows them. What a
-//! queue has of one stands in the metadata of its own stream, beside its arguments, and clients need not know of it.
+//! An account's policies are stored in the metadata of its empty `$POLICIES` stream, so every node has them. The arguments that
+//! a queue gets from its policy are copied to its own stream's metadata, separately from the declared ones, so clients need not
+//! know of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,9 +27,9 @@ use crate::priorities::MAX_PRIORITY;
 use crate::queues::Queues;
 use crate::{delays, names};
 
-/// Where an account's policies are.
+/// The stream whose metadata holds an account's policies.
 pub(crate) const STREAM: &str = reserved::POLICIES;
-/// The policy that a queue has, in the metadata of its stream, and before what it tells the queue.
+/// Queue metadata: the key for the applied policy's name, and the key prefix for its arguments.
 const APPLIED: &str = "mainstem.policy";
 const TOLD: &str = "mainstem.policy.";
 /// The user who set that policy.
@@ -44,20 +45,20 @@ const OTHER_KEYS: [&str; 4] = [
     "federation-upstream-set",
     "target-group-size",
 ];
-/// What a queue is for as long as it is there.
+/// Arguments that cannot change after a queue is declared.
 const FIXED: [&str; 2] = [QUEUE_TYPE, MAX_PRIORITY];
 
-/// A rule, in the words of RabbitMQ's definitions.
+/// A policy in RabbitMQ's definitions format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     pub name: Box<str>,
-    /// A regular expression: queues whose names it finds have this policy.
+    /// A regular expression that selects queues by name.
     pub pattern: Box<str>,
     #[serde(rename = "apply-to", default = "all")]
     pub apply_to: Box<str>,
-    /// Arguments of queues, without their `x-`.
+    /// Queue arguments, without their `x-` prefix.
     pub definition: BTreeMap<String, Json>,
-    /// A queue has one policy: that with the highest number.
+    /// Only the matching policy with the highest priority applies to a queue.
     #[serde(default)]
     pub priority: i64,
     /// The user who set it last. It is neither taken from requests nor listed.
@@ -93,7 +94,7 @@ pub enum PolicyError {
     Denied(#[from] Denied),
 }
 
-/// A policy that can be used.
+/// A validated policy with its compiled pattern.
 struct Rule {
     pattern: Pattern,
     /// Only queues of this type.
@@ -105,7 +106,7 @@ struct Rule {
 pub(crate) struct ExchangePolicies(Vec<(Pattern, Policy)>);
 
 impl ExchangePolicies {
-    /// `None` if none sets an alternate exchange.
+    /// Returns `None` if no policy sets an alternate exchange.
     pub(crate) fn of(metadata: &Metadata) -> Option<Self> {
         let policies =
             of_metadata(metadata).filter(|policy| matches!(&*policy.apply_to, "exchanges" | "all"));
@@ -156,7 +157,7 @@ impl Policy {
         {
             return Err(PolicyError::Alternate);
         }
-        // All queues have replicas.
+        // Ignore RabbitMQ's `ha-` keys, because all queues are replicated.
         let of_queues = self
             .definition
             .iter()
@@ -174,9 +175,9 @@ impl Policy {
     }
 }
 
-/// The policies in the metadata of their stream, by name.
+/// Parses the policies in the metadata of `$POLICIES`, in name order.
 fn of_metadata(metadata: &Metadata) -> impl Iterator<Item = Policy> {
-    // Anybody may edit the metadata.
+    // Users can edit stream metadata, so ignore invalid entries.
     metadata
         .values()
         .filter_map(|text| serde_json::from_str::<Policy>(text).ok())
@@ -190,7 +191,7 @@ fn compile(policies: &[Policy]) -> Vec<(&Policy, Rule)> {
         .collect()
 }
 
-/// Gives the stream of a queue what its policy says. False: it has that already.
+/// Applies the matching policy to a queue's stream configuration. Returns whether that changed it.
 fn govern(policies: &[Policy], queue: &str, config: &mut StreamConfig) -> bool {
     apply_rules(&compile(policies), queue, config)
 }
@@ -232,7 +233,7 @@ fn apply_rules(rules: &[(&Policy, Rule)], queue: &str, config: &mut StreamConfig
 }
 
 impl Arguments {
-    /// What a queue was told, and what its policy tells it. `None`: the queue was made before there were arguments.
+    /// The queue's declared arguments merged with its policy's. `None` for a queue created before arguments were supported.
     pub(crate) fn in_force(metadata: &Metadata) -> Option<Self> {
         let own = Self::of_metadata(metadata)?;
         let told = metadata
@@ -249,7 +250,7 @@ impl Arguments {
     }
 }
 
-/// How long a client may hold a message of the queue.
+/// The time that a client may leave one of the queue's messages unacknowledged.
 pub fn consumer_timeout(metadata: &Metadata) -> Duration {
     let settings = metadata
         .iter()
@@ -260,18 +261,18 @@ pub fn consumer_timeout(metadata: &Metadata) -> Duration {
         .map_or(DEFAULT_CONSUMER_TIMEOUT, Duration::from_millis)
 }
 
-/// The name of the policy that a queue has.
+/// The name of the policy applied to a queue.
 pub fn applied(metadata: &Metadata) -> Option<Box<str>> {
     metadata.get(APPLIED).cloned()
 }
 
-/// The owner of the policy that a queue has.
+/// The owner of the policy applied to a queue.
 pub(crate) fn owner_of(metadata: &Metadata) -> Owners {
     Owners::of(metadata.get(OWNER).map(|owner| &**owner))
 }
 
 impl Queues {
-    /// An account's policies, as far as this node has heard.
+    /// An account's policies, from this node's metadata.
     pub fn policies(&self, account: &str) -> Vec<Policy> {
         let stored = self.stored_policies(account).into_iter();
         stored
@@ -288,10 +289,10 @@ impl Queues {
         metadata.iter().flat_map(of_metadata).collect()
     }
 
-    /// Sets a policy, in the place of one with the same name, and has all queues go by it.
+    /// Creates or replaces a policy, and reapplies policies to all queues.
     ///
     /// # Errors
-    /// It can not be used, or nobody can keep it now.
+    /// The policy is invalid, or cannot be stored now.
     pub async fn set_policy(&self, who: &Principal, policy: &Policy) -> Result<(), PolicyError> {
         permissions::change_policies(who)?;
         let account = &who.account().name;
@@ -317,10 +318,10 @@ impl Queues {
         Ok(self.govern_all(&stream).await?)
     }
 
-    /// Removes a policy, if there is one of this name, and has all queues go without it. False: there is none.
+    /// Removes a policy and reapplies policies to all queues. Returns whether it existed.
     ///
     /// # Errors
-    /// Nobody can do that now.
+    /// The policy stream or a queue is unavailable.
     pub async fn remove_policy(&self, who: &Principal, name: &str) -> Result<bool, PolicyError> {
         permissions::change_policies(who)?;
         let account = &who.account().name;
@@ -334,19 +335,19 @@ impl Queues {
         Ok(is_there)
     }
 
-    /// What a new queue is told by its policy. Returns whether that changes `config`.
+    /// Applies the matching policy to a new queue's `config`. Returns whether that changed it.
     pub(crate) fn govern_new(&self, account: &str, queue: &str, config: &mut StreamConfig) -> bool {
         govern(&self.stored_policies(account), queue, config)
     }
 
     async fn govern_all(&self, policies: &StreamRef) -> Result<(), Error> {
         let (streams, account) = (self.streams()?, policies.account());
-        // Every node routes by the policies for exchanges, and this one learns of all earlier queues.
+        // Every node routes by the exchange policies, so wait for all of them. This node also learns of all existing queues.
         streams.enforce(policies.id(), Instant::now()).await;
         let is_fresh = {
             // Waits for a local update that may still be applying the previous policies.
             let _turn = self.update_turn.lock().await;
-            // Without a quorum, no queue is skipped: the orders below are retried.
+            // Without a quorum, no queue is skipped: the commands below are retried.
             streams.refresh().await.is_ok()
         };
         let stored = self.stored_policies(account);
@@ -358,7 +359,7 @@ impl Queues {
             tokio::task::coop::consume_budget().await;
             let governed = async {
                 let queue = streams.find(account, &name)?;
-                // Another leader may have an update in flight, so it is always asked.
+                // A remote leader may have an update in flight, so it always gets the command.
                 let is_current = is_fresh
                     && streams.leads_since(&queue).is_some()
                     && streams.config(account, &name).is_some_and(|config| {
@@ -377,11 +378,11 @@ impl Queues {
         Ok(())
     }
 
-    /// Has a queue that this node leads go by its policy.
+    /// Applies the matching policy to a queue that this node leads.
     pub(crate) async fn govern_here(&self, account: &str, stream: &str) -> Result<(), Error> {
         let _turn = self.update_turn.lock().await;
         let streams = self.streams()?;
-        // Another node may have set it just now.
+        // Another node may have just changed the policy.
         streams.refresh().await?;
         let found = streams.find(account, stream)?;
         let config = streams.config(account, stream).ok_or(Error::StreamNotFound)?;
@@ -398,7 +399,7 @@ impl Queues {
         Ok(())
     }
 
-    /// Keeps a policy, or forgets it if there is no text: on the node that leads them, which does one after the other.
+    /// Stores a policy, or removes it if `text` is `None`. Runs on the leader of `$POLICIES`, which serializes the changes.
     pub(crate) async fn keep_policy_here(
         &self,
         account: &str,
@@ -481,7 +482,7 @@ mod tests {
         assert_eq!(value(&config, "x-max-length"), Some(Value::Integer(7)));
         assert_eq!(value(&config, "x-message-ttl"), Some(Value::Integer(5)));
         assert_eq!(config.max_msgs, 7, "new messages are refused");
-        // Who declares the queue again need not know the policy.
+        // A redeclaration need not include the policy's arguments.
         assert_eq!(Arguments::of_metadata(&config.metadata), Some(own));
     }
 

@@ -1,4 +1,4 @@
-//! What the arguments of a queue are to its stream.
+//! Translates queue arguments into stream limits and a [`QueuePolicy`].
 
 use std::time::Duration;
 
@@ -28,19 +28,19 @@ impl Arguments {
         }
     }
 
-    /// New messages are refused where there are too many.
+    /// Whether a full queue rejects new messages instead of dropping old ones.
     pub(crate) fn refuses_new(&self) -> bool {
         let overflow = self.text("x-overflow");
         overflow.is_some_and(|overflow| overflow.starts_with("reject-publish"))
     }
 
-    /// They are dead letters then.
+    /// Whether rejected publishes are dead-lettered.
     pub(crate) fn keeps_refused(&self) -> bool {
         self.text("x-overflow").as_deref() == Some(REFUSED_TO_DLX)
             && self.text(DEAD_LETTER_EXCHANGE).is_some()
     }
 
-    /// Sets what the stream sees to by itself.
+    /// Sets the limits that the stream itself enforces.
     pub(crate) fn limit(&self, config: &mut StreamConfig) {
         if self.is_stream() {
             let narrow = |limit: Option<u64>| limit.and_then(|limit| i64::try_from(limit).ok());
@@ -62,7 +62,7 @@ impl Arguments {
         }
     }
 
-    /// How urgent messages may be.
+    /// The highest message priority; 0 if the queue has no priorities.
     pub(crate) fn max_priority(&self) -> u8 {
         let most = self.number(MAX_PRIORITY).and_then(|most| u8::try_from(most).ok());
         most.unwrap_or_default()
@@ -74,7 +74,7 @@ impl Arguments {
             max_age_ns: self.number("x-message-ttl").map(ns),
             max_msgs: limit(MAX_LENGTH),
             max_bytes: limit(MAX_LENGTH_BYTES),
-            // The first delivery is none too many.
+            // The argument limits redeliveries, so add one for the first delivery.
             max_deliver: self
                 .number("x-delivery-limit")
                 .map(|limit| limit.saturating_add(1)),
@@ -88,7 +88,7 @@ impl Arguments {
 const MAX_LENGTH: &str = "x-max-length";
 const MAX_LENGTH_BYTES: &str = "x-max-length-bytes";
 
-/// Times are added to this: more than a century is as good as for ever.
+/// Cap on durations (over a century), so that adding a timestamp cannot overflow.
 const FOR_EVER_NS: u64 = u64::MAX / 4;
 
 fn ns(ms: u64) -> u64 {
@@ -101,7 +101,7 @@ pub fn policy_of(config: &StreamConfig) -> QueuePolicy {
     arguments.map_or_else(QueuePolicy::default, |arguments| arguments.policy())
 }
 
-/// As [`Outlet::life_ns`](mainstem_streams::Outlet::life_ns): as with RabbitMQ, `expiration` is in milliseconds.
+/// A message's TTL for [`Outlet::life_ns`](mainstem_streams::Outlet::life_ns). As in RabbitMQ, `expiration` is in milliseconds.
 pub fn life_ns(block: &[u8]) -> Option<u64> {
     if block.is_empty() {
         return None;

@@ -1,4 +1,4 @@
-//! Messages that go before others: their priority is a part of their subject, by which streams find them.
+//! Message priorities. A priority is part of the message's subject, so that the stream's subject index can find the highest one.
 
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{StreamRef, Streams};
@@ -7,10 +7,10 @@ use crate::arguments::Arguments;
 use crate::names::{self, subject_of_stream};
 
 pub(crate) const MAX_PRIORITY: &str = "x-max-priority";
-/// Stands between the subject of a queue and the priority of a message.
+/// Separates a queue's subject from a message's priority.
 const PRIORITY: &str = ".priority.";
 
-/// What a message of this priority has for a subject in a queue. Only one that has a priority asks `streams`.
+/// The subject for a message of this priority in a queue. `streams` is consulted only for a nonzero priority.
 pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priority: u8) -> String {
     let subject = subject_of_stream(stream);
     let Some(streams) = streams.filter(|_| priority > 0) else {

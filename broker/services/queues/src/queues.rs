@@ -1,4 +1,4 @@
-//! How queues are made, found and removed.
+//! Creates and finds queues, and routes commands to their leaders.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -31,41 +31,41 @@ use crate::policy::refine_limits;
 use crate::routes::QueueRoutes;
 use crate::suspension::{self, Suspensions};
 
-/// The consumer of each of these streams.
+/// The name of each queue stream's single consumer.
 pub const CONSUMER: &str = "queue";
 
 /// A message is redelivered if its reader has neither settled it nor renewed its claim for so long.
 const ACK_WAIT_NS: i64 = 1_800_000_000_000;
-/// Subscriptions of a queue that wait for messages at once.
+/// Maximum pending pull requests per queue.
 const MAX_WAITING: i64 = 65_536;
-/// How long a queue may take to be there, and how often that is tried.
+/// Timeout for finding or creating a queue, and the delay between attempts.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long an order is given again while the lead of its queue moves.
+/// How long a command is retried while the queue's leadership changes.
 const HANDOVER: Duration = Duration::from_secs(3);
-/// How long a reader without a consumer waits for the next try.
+/// Delay after a failure to recreate a queue's consumer.
 const NO_CONSUMER: Duration = Duration::from_secs(1);
 
-/// A queue as a client wants it.
+/// A client's request to find or create a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Wish {
     pub name: Box<str>,
-    /// It is made if there is none.
+    /// Creates the queue if it does not exist.
     pub is_made: bool,
-    /// It gets a copy of what is published to these filters. Any queue is right if there are none.
+    /// Topic filters whose messages the queue collects. If empty, any existing queue matches.
     pub topics: Vec<Vec<u8>>,
-    /// How long one that is made lasts.
+    /// The lifetime of a newly created queue.
     pub life: Life,
-    /// What it is told. `None`: any queue is right, and one that is made is told nothing.
+    /// If `None`, any existing queue matches, and a new one has no arguments.
     pub arguments: Option<Arguments>,
-    /// The exchange and binding key of the subscription that it serves.
+    /// The exchange and binding key of the subscription that the queue serves.
     pub binding: Option<(Box<str>, Box<str>)>,
-    /// The broker has named it for a subscription, so publish and subscribe allow lists need not include it.
+    /// The broker generated the name for a subscription, so publish and subscribe allow lists need not include it.
     pub is_implicit: bool,
 }
 
 impl Wish {
-    /// Any existing queue with this name.
+    /// Matches any existing queue with this name.
     pub fn named(name: &str) -> Self {
         Self {
             name: name.into(),
@@ -74,7 +74,7 @@ impl Wish {
     }
 }
 
-/// Why a queue can't be had.
+/// Failure of a queue operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueueError {
     #[error(transparent)]
@@ -91,7 +91,7 @@ pub enum QueueError {
     Disabled,
 }
 
-/// What the stream of such a queue captures.
+/// The subjects that the declared queue's stream captures.
 fn subjects(wish: &Wish) -> Vec<Box<str>> {
     let own = names::subject_of(&wish.name);
     let copied = |filter: &Vec<u8>| format!("{own}{TOPICS}{}", String::from_utf8_lossy(filter)).into();
@@ -110,7 +110,7 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Begins a message that is written once for several queues. If it has an `id`, that takes format 4.
+    /// Starts a message that is written once for several queues. With an `id`, that requires format 4.
     pub fn share(&self, batch: &mut PublishBatch, level: Level2, id: &[u8]) -> Sharing {
         match (!id.is_empty()).then(|| self.streams.try_level_4()).flatten() {
             Some(level) => batch.share_conditional(level),
@@ -119,7 +119,7 @@ impl Backend {
     }
 }
 
-/// A node's way to the queues of its streams.
+/// A node's queue service.
 pub struct Queues {
     streams: OnceLock<Weak<Streams>>,
     topologies: OnceLock<Weak<Topologies>>,
@@ -148,9 +148,9 @@ impl Queues {
         }
     }
 
-    /// There are streams now.
+    /// Called once the stream service has started.
     pub fn open(self: &Arc<Self>, streams: &Arc<Streams>, topologies: &Arc<Topologies>) {
-        // There is one of these for each start of streams.
+        // Each start of the stream service creates a new `Queues`, so this is set only once.
         let _ = self.streams.set(Arc::downgrade(streams));
         topologies.set_authorizer(Arc::<Suspensions>::clone(&self.suspensions));
         let queues = Arc::downgrade(self);
@@ -177,7 +177,7 @@ impl Queues {
         streams.ok_or(Error::NotAvailable)
     }
 
-    /// What other nodes ask; `None`: they have to ask elsewhere.
+    /// Handles a request from another node. `None` makes the sender retry elsewhere.
     pub fn asked(self: &Arc<Self>, question: Bytes) -> Asked {
         let queues = Arc::clone(self);
         Box::pin(async move { queues.answer(&question).await })
@@ -186,7 +186,7 @@ impl Queues {
     /// Finds or creates a queue without checking permissions. `user` owns a new one.
     ///
     /// # Errors
-    /// There is none, or it was told something else, or nobody can say now.
+    /// The queue does not exist, has different arguments, or is unavailable.
     pub(crate) async fn provide(
         &self,
         account: &str,
@@ -197,7 +197,7 @@ impl Queues {
         let stream = names::stream_of(&wish.name);
         loop {
             match self.queue_once(account, &stream, wish, user).await {
-                // Somebody else takes the lead in a moment.
+                // A new leader should be elected shortly.
                 Err(QueueError::Streams(Error::NotAvailable | Error::OutcomeUnknown))
                     if Instant::now() < until =>
                 {
@@ -242,13 +242,13 @@ impl Queues {
             .await
         {
             Ok(_) => Ok(stream),
-            // Its name is there before it is.
+            // The stream is in the metadata, but its data group has not created it yet.
             Err(Error::StreamNotFound) => Err(Error::NotAvailable.into()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Whether `wish` subscribes to topics, and its name belongs to a queue that is no subscription to them.
+    /// Whether the declaration subscribes to topics, but an existing queue of that name has different subjects.
     pub(crate) fn has_other_topics(&self, account: &str, wish: &Wish) -> bool {
         let streams = self.streams().ok().filter(|_| !wish.topics.is_empty());
         let have = streams.and_then(|streams| streams.subjects(account, &names::stream_of(&wish.name)));
@@ -258,12 +258,12 @@ impl Queues {
         })
     }
 
-    /// The queue keeps what is read, as far as this node has heard.
+    /// Whether this is a stream queue, according to this node's metadata.
     pub fn is_log(&self, stream: &StreamRef) -> bool {
         self.is_log_here(stream.account(), stream.name())
     }
 
-    /// It was declared as a quorum queue, as far as this node has heard.
+    /// Whether this was declared as a quorum queue, according to this node's metadata.
     pub fn is_quorum(&self, stream: &StreamRef) -> bool {
         let streams = self.streams().ok();
         let metadata = streams.and_then(|streams| streams.metadata(stream.account(), stream.name()));
@@ -276,7 +276,7 @@ impl Queues {
         metadata.is_some_and(|metadata| logs::is_log(&metadata))
     }
 
-    /// As [`Outlet::unused`](mainstem_streams::Outlet::unused): the queue goes, with all that it holds.
+    /// As [`Outlet::unused`](mainstem_streams::Outlet::unused): deletes the queue and its messages.
     pub fn unused(self: &Arc<Self>, stream: &StreamRef) {
         let (queues, stream) = (Arc::clone(self), stream.clone());
         tokio::spawn(async move {
@@ -315,14 +315,14 @@ impl Queues {
         let streams = self.streams()?;
         refine_limits(&streams, &mut config, 1).await?;
         let queue = streams.provide(account, &config).await?;
-        // Whoever has changed a policy meanwhile may not have seen the queue.
+        // A concurrent policy change may have missed the new queue.
         if self.govern_new(account, &wish.name, &mut config) {
             self.order(&queue, Order::Govern).await?;
         }
         Ok(queue)
     }
 
-    /// A reader was told that a queue has no consumer: it is made. False: the queue is deleted.
+    /// Recreates the queue's consumer after a reader found it missing. Returns false if the queue was deleted.
     pub async fn restore_consumer(&self, stream: &StreamRef) -> bool {
         let found = async { self.streams()?.look_up(stream.account(), stream.name()).await };
         let is_there = match found.await {
@@ -336,17 +336,17 @@ impl Queues {
         is_there
     }
 
-    /// Sees to it that a queue has its consumer, or has none of it any more. Only the node that leads its stream can do that.
+    /// Runs a command on the queue's leader and discards the response.
     pub(crate) async fn order(&self, stream: &StreamRef, order: Order) -> Result<(), Error> {
         self.ask(stream, order).await.map(drop)
     }
 
-    /// The same with the answer.
+    /// Runs a command on the queue's leader and returns the response.
     pub(crate) async fn ask(&self, stream: &StreamRef, order: Order) -> Result<Bytes, Error> {
         self.ask_with(stream, order, &[]).await
     }
 
-    /// The same with what the order needs to know. No order does harm when it is carried out twice.
+    /// Runs a command with arguments on the queue's leader. All commands are idempotent, so it retries during a leader change.
     #[crate::boxed]
     pub(crate) async fn ask_with(
         &self,
@@ -365,7 +365,7 @@ impl Queues {
                 }
                 answer => return answer,
             }
-            // One that is made under the same name is not meant.
+            // Stop if the queue was deleted: the command must not reach a new queue with the same name.
             streams.by_id(stream.id()).ok_or(Error::StreamNotFound)?;
         }
     }

@@ -1,4 +1,4 @@
-//! Queues that refuse new messages when they are full, and have them sent where their dead letters go: `reject-publish-dlx`.
+//! The `reject-publish-dlx` overflow mode: a full queue rejects new messages and dead-letters them.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use tokio::runtime::Handle;
 use crate::arguments::Arguments;
 use crate::queues::Queues;
 
-/// Bytes of the copies of a message for queues that can not share it, at most: all are in memory at once.
+/// Maximum total size of a message's copies for queues that cannot share one record, since all are in memory at once.
 pub const MAX_COPIED_BYTES: usize = 64 << 20;
 
 impl Queues {
-    /// What the queue has no room for goes where its dead letters go. As quick as can be for one that never refuses anything.
+    /// Whether the queue dead-letters the messages that it rejects. Cheap for a queue that never rejects.
     pub fn keeps_refused(&self, stream: &StreamRef) -> bool {
         if !stream.refuses_new() {
             return false;
@@ -29,8 +29,8 @@ impl Queues {
         arguments.is_some_and(|arguments| arguments.keeps_refused())
     }
 
-    /// Publishes a message to such a queue. When it is known what became of that, `tell` has it as
-    /// [streams](mainstem_streams::Outlet::published) say it, with this ticket. What there was no room for is sent on before.
+    /// Publishes to such a queue, and calls `on_outcome` with the result and `ticket`, in the form of [stream
+    /// events](mainstem_streams::Outlet::published). A rejected message is dead-lettered first.
     pub fn offer(
         self: &Arc<Self>,
         runtime: &Handle,
@@ -82,9 +82,9 @@ impl Overflow for Queues {
         self.keeps_refused(queue)
     }
 
-    /// Tries once: the publisher is told that the message was refused.
+    /// Makes a single attempt, since the publisher learns of the rejection anyway.
     fn take(self: Arc<Self>, queue: StreamRef, mut letter: DeadLetter) -> BoxFuture<'static, ()> {
-        // It has no sequence, and its ID must differ from those of other nodes.
+        // A rejected message has no sequence. Use a random one, so that its ID differs from those of other nodes.
         letter.seq = RandomState::new().hash_one(letter.seq);
         Box::pin(async move {
             self.died(&queue, Cause::TooMany, 1);

@@ -20,7 +20,7 @@ use crate::policies::ExchangePolicies;
 use crate::queues::Queues;
 use crate::{names, permissions, policies};
 
-/// The users who declared a queue, in its stream's metadata.
+/// The metadata key for the users who declared a queue.
 const OWNERS: &str = "mainstem.queue.users";
 
 pub(crate) fn owners_of(metadata: &Metadata) -> Owners {
@@ -39,7 +39,7 @@ pub(crate) fn set_owners(metadata: &mut Metadata, owners: &Owners) {
 pub(crate) struct Suspensions {
     pub(crate) node: Arc<Node>,
     pub(crate) access: Arc<Access>,
-    /// By account and user, until the next reload: permissions with `%u` are compiled on each lookup.
+    /// Cache by account and user, cleared on reload. It exists because permissions with `%u` are compiled on each lookup.
     principals: Mutex<HashMap<(String, String), Option<Principal>>>,
     subscriptions: Suspended,
     dead_letters: Suspended,
@@ -47,7 +47,7 @@ pub(crate) struct Suspensions {
     exchange_policies: ArcSwap<HashMap<Arc<str>, Arc<ExchangePolicies>>>,
 }
 
-/// The queues of which one kind of forwarding is suspended.
+/// The queues for which one kind of forwarding is suspended.
 #[derive(Default)]
 struct Suspended {
     queues: ArcSwap<HashSet<StreamId>>,
@@ -129,12 +129,12 @@ impl Authorizer for Suspensions {
 }
 
 impl Queues {
-    /// Whether the queue of a durable subscription must not collect its topics. Cheap enough to ask for each message.
+    /// Whether a durable subscription's queue is suspended from collecting its topics. Cheap enough to call for each message.
     pub fn is_suspended(&self, queue: &StreamRef) -> bool {
         self.suspensions.subscriptions.contains(queue.id())
     }
 
-    /// What is suspended on this node, by kind. Alternate exchanges count as bindings.
+    /// Suspensions on this node, by kind. Alternate exchanges count as bindings.
     pub fn suspended_counts(&self) -> [(&'static str, usize); 3] {
         [
             (
@@ -174,7 +174,7 @@ impl Queues {
         self.update_routes(stream, config);
     }
 
-    /// Applies reloaded permissions to all that has owners.
+    /// Re-checks all owned queues, bindings and alternate exchanges after a reload.
     pub async fn reauthorize(&self) {
         self.suspensions.principals.lock().clear();
         self.review_queues();
@@ -214,8 +214,8 @@ impl Queues {
         );
     }
 
-    /// Returns whether dead-lettering is suspended. The queue's owners answer for its own arguments, and the policy's owner
-    /// for a target that the policy sets or completes.
+    /// Re-checks dead-lettering and returns whether it is suspended. The queue's owners must be permitted its declared target,
+    /// and the policy's owner any target that the policy sets or completes.
     pub(crate) fn review_dead_letters(&self, queue: &StreamRef) -> bool {
         let revoked = |owners, arguments: &Arguments| {
             self.revoked(queue, owners, |owner| {

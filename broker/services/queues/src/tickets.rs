@@ -1,4 +1,4 @@
-//! Comes back with the outcome of a publish: who waits for it.
+//! Tickets that identify the connection waiting for a publish's outcome.
 
 use mainstem_core::Node;
 use mainstem_streams::Published;
@@ -8,11 +8,11 @@ use mainstem_streams::error::Error;
 pub struct Ticket {
     pub worker: u16,
     pub conn: u64,
-    /// The frame's, among those that the client waits for.
+    /// Identifies the frame among those for which the client awaits an outcome.
     pub number: u64,
 }
 
-/// What became of a publish; `None`: it is stored.
+/// The outcome of a publish; no error means that it is stored.
 pub type Outcome = (Ticket, Option<Error>);
 
 impl Ticket {
@@ -35,7 +35,8 @@ impl Ticket {
     }
 }
 
-/// Has outcomes [published](mainstem_streams::Outlet::published) told on the workers whose connections wait for them.
+/// Groups [publish outcomes](mainstem_streams::Outlet::published) by worker, and calls `on_outcomes` on each worker with its
+/// share.
 pub fn tell_workers(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>, tell: fn(Vec<Outcome>)) {
     let mut by_worker: Vec<Vec<Outcome>> = Vec::new();
     by_worker.resize_with(node.worker_count(), Vec::new);

@@ -1,4 +1,4 @@
-//! The keys of `amq.topic` as subjects.
+//! Maps the routing and binding keys of `amq.topic` to subjects.
 
 use mainstem_core::address;
 use mainstem_record::Origin;
@@ -22,9 +22,9 @@ pub fn routed_subject(key: &[u8]) -> Option<Vec<u8>> {
 /// The subjects of a message that an exchange has routed to `amq.topic`.
 #[derive(Debug, Default)]
 pub struct Subjects {
-    /// That of its routing key.
+    /// The subject of its routing key.
     pub original: Option<Vec<u8>>,
-    /// Those of its `CC` and `BCC` keys that may have receivers other than queues.
+    /// The subjects of its `CC` and `BCC` keys that may have receivers other than queues.
     pub copies: Vec<Vec<u8>>,
 }
 
@@ -52,7 +52,8 @@ pub(crate) fn message(subject: &[u8], is_carbon_copy: bool) -> Message<'_> {
     }
 }
 
-/// The ID of one of [`Subjects::messages`]. A stream that takes several must not discard them as duplicates.
+/// The message ID for one of [`Subjects::messages`]. Each is distinct, so that a stream that captures several does not drop them
+/// as duplicates.
 pub fn message_id(original: &[u8], message: &Message<'_>) -> Vec<u8> {
     match message.is_carbon_copy && !original.is_empty() {
         true => [original, b" ", message.subject].concat(),
@@ -60,8 +61,8 @@ pub fn message_id(original: &[u8], message: &Message<'_>) -> Vec<u8> {
     }
 }
 
-/// The filters of a binding key: `*` is one word, `#` any number of them. Behind a `#` that is not at the end they match more than the
-/// key does.
+/// The subject filters for a binding key, where `*` is one word and `#` is zero or more. If a `#` is not last, the filters match
+/// more than the key does.
 pub fn filters_of(key: &[u8]) -> Vec<Vec<u8>> {
     let mut filter = Vec::new();
     for (at, word) in key.split(|&byte| byte == b'.').enumerate() {
@@ -72,7 +73,7 @@ pub fn filters_of(key: &[u8]) -> Vec<Vec<u8>> {
         match word {
             b"#" => {
                 filter.push(b'>');
-                // Also no word at all.
+                // `#` also matches zero words.
                 return (at > 0).then_some(before).into_iter().chain([filter]).collect();
             }
             b"*" => filter.push(b'*'),
@@ -82,7 +83,7 @@ pub fn filters_of(key: &[u8]) -> Vec<Vec<u8>> {
     vec![filter]
 }
 
-/// Only servers publish there.
+/// Whether only servers may publish to the subject.
 pub fn is_reserved(subject: &[u8]) -> bool {
     [&b"$"[..], b"_GR_.", b"_R_."]
         .iter()

@@ -49,7 +49,7 @@ impl Queues {
         Ok(())
     }
 
-    /// An anonymous client's principal in such a virtual host; `None` if there is none, or authentication is required.
+    /// An anonymous client's principal in a virtual host; `None` if the host does not exist or authentication is required.
     pub fn enter_vhost(&self, name: &str) -> Option<Principal> {
         self.streams().ok()?.config(name, VHOST_STREAM)?;
         self.suspensions

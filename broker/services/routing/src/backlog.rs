@@ -1,4 +1,4 @@
-//! Messages that cannot be dispatched on their publisher's thread. They stay in order.
+//! Ordered buffer for messages that cannot be dispatched on their publisher's thread.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use crate::outcomes::Waiter;
 use crate::pressure::Client;
 use crate::{Message, Routes};
 
-/// Buffered bytes of an account above which its publishers are paused, and above which messages are refused.
+/// Per-account buffered bytes at which publishers are paused, and at which messages are refused.
 const PAUSE_BYTES: usize = 16 << 20;
 const REFUSE_BYTES: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 256;
-/// Messages that are dispatched before other tasks get a turn.
+/// Messages dispatched before yielding to other tasks.
 const TURN: usize = 1024;
 
 /// A message that counts against its account's buffer.
@@ -56,7 +56,8 @@ impl Backlog {
 type Select = fn(&Routes) -> &Backlog;
 
 impl Buffered {
-    /// Replaces a duplicate by the message that its stream has stored, if this node can still read that. They may differ.
+    /// Replaces a duplicate with the message that its stream stored, since their contents may differ. Returns `None` if this
+    /// node cannot read it.
     async fn use_original(&mut self, stream: &StreamRef, seq: u64) -> Option<()> {
         let (streams, account, name) = (self.routes.shared.streams()?, stream.account(), stream.name());
         if streams.ends(account, name).ok()?.last_seq < seq {
@@ -88,7 +89,7 @@ impl Buffered {
 }
 
 impl Routes {
-    /// `is_early`: it counts in [`Routes::early`].
+    /// Copies a message and charges it to the account. `is_early` also counts it in [`Routes::early_publishes`].
     pub(crate) fn buffer(
         self: &Arc<Self>,
         message: &Message<'_>,
@@ -118,7 +119,7 @@ impl Routes {
     async fn drain(self: Arc<Self>, select: Select) {
         let backlog = select(&self);
         loop {
-            // Taken first: the table must be current at some time after a message arrived.
+            // Take the messages before checking the table, which must be current at some point after they arrived.
             let mut taken = {
                 let mut queue = backlog.queue.lock();
                 if queue.is_empty() {

@@ -1,4 +1,4 @@
-//! The taps through which NATS messages enter, so that a subject without a route costs the core nothing.
+//! The taps through which NATS messages enter routing. A subject without a route has no tap, and so costs nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,13 +17,13 @@ use crate::{Ingest, Message, Routes};
 
 /// Interprets the `Nats-*` headers of a NATS message for the stream that captures it.
 pub trait Admission: Send + Sync + 'static {
-    /// `None` if the message is refused, which its publisher has then been told.
+    /// Returns `None` if the message is refused; the publisher has then already been sent the error.
     fn admit<'a>(&self, stream: &StreamRef, reply: &[u8], headers: &'a [u8]) -> Option<Conditions<'a>>;
 
-    /// The user of a connection of this worker; empty for any other.
+    /// The user of the publishing connection, or empty if it is not on this worker.
     fn user(&self, source: Source) -> Box<str>;
 
-    /// Takes a message that belongs to a batch, and returns false for any other.
+    /// Consumes the message if it belongs to a batch, and returns whether it did.
     fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool;
 }
 
@@ -79,12 +79,12 @@ pub(crate) struct StreamTap {
     is_staging: AtomicBool,
 }
 
-/// How the JetStream publishes of a run are acknowledged.
+/// The acknowledgement path of a run's JetStream publishes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Path {
-    /// By their stream alone.
+    /// Acknowledged once their stream has stored them.
     Plain,
-    /// After their other destinations.
+    /// Acknowledged once their other destinations have stored them too.
     Staged,
     /// Staged because the table is not current.
     Early,

@@ -19,7 +19,7 @@ impl Default for Committed {
     }
 }
 
-/// Shared by the attempts to publish one message. Each attempt skips the destinations in it, and adds those that commit.
+/// Shared by all attempts to publish one message. Each attempt skips the recorded destinations, and adds those that commit.
 #[derive(Clone, Debug, Default)]
 pub struct Copies(Arc<Mutex<Committed>>);
 

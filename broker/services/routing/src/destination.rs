@@ -1,4 +1,4 @@
-//! What the layers above register in a routing table.
+//! The traits that queues, topics and sessions implement to register in a routing table.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub struct Target {
     pub headers: Option<Bytes>,
 }
 
-/// Where a route leads. Called on the publisher's thread, so it must not block.
+/// The destination of a route. Called on the publisher's thread, so it must not block.
 pub trait Destination: Send + Sync + 'static {
     /// Appends the copies of a message. Called once per message, however many of its filters match.
     ///
@@ -34,17 +34,17 @@ pub trait Destination: Send + Sync + 'static {
 
 /// An account's MQTT sessions. They share one stream, and one coarse route.
 pub trait Sessions: Send + Sync + 'static {
-    /// True for at least every subject that a session subscribes to with QoS 1 or 2.
+    /// A conservative check: true for every subject that a session subscribes to with QoS 1 or 2, and possibly for others.
     fn may_match(&self, subject: &[u8]) -> bool;
 
-    /// The exact answer for stored sessions. It reads from disk.
+    /// The exact check against stored sessions. Reads from disk.
     fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>>;
 
-    /// `None` if their stream does not exist.
+    /// The copy for the sessions' stream; `None` if that stream does not exist.
     fn target(&self, subject: &[u8]) -> Option<Target>;
 }
 
-/// Routes that are kept in a stream's messages instead of its configuration.
+/// A source of routes that are stored as messages in a stream, rather than in its configuration.
 pub trait Source: Send + Sync + 'static {
     /// False while routes may be missing for a reason other than an expired lease, such as loading.
     fn is_loaded(&self) -> bool {
@@ -55,7 +55,7 @@ pub trait Source: Send + Sync + 'static {
     fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>>;
 }
 
-/// Takes the copies that full queues refuse.
+/// Dead-letters the copies that full queues refuse.
 pub trait Overflow: Send + Sync + 'static {
     fn is_wanted(&self, queue: &StreamRef) -> bool;
 

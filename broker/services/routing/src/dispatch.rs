@@ -1,4 +1,4 @@
-//! Turning a message into one command per destination. A thread's commands are submitted together, one chunk per Raft group.
+//! Turns a message into one command per destination. A thread's commands are submitted together, one chunk per Raft group.
 
 use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
@@ -16,14 +16,14 @@ use crate::{Committed, Copies, Message, Routes, Target, is_permanent};
 
 /// Limit for the extra copies of one message, while the cluster's format does not let destinations share it.
 const MAX_COPIED_BYTES: usize = 64 << 20;
-/// The most that a stream adds to the size of a message.
+/// Upper bound on a stream's storage overhead per message.
 const RECORD_OVERHEAD_BYTES: usize = 34;
 
 thread_local! {
     static BATCH: RefCell<PublishBatch> = RefCell::new(PublishBatch::of(FrontId::ROUTER));
 }
 
-/// Outcomes may be reported from within, so whatever handles them must not publish.
+/// Runs `publish` on this thread's batch. Outcomes may be reported while it is borrowed, so their handlers must not publish.
 pub(crate) fn with_batch<R>(publish: impl FnOnce(&mut PublishBatch) -> R) -> R {
     BATCH.with_borrow_mut(publish)
 }
@@ -47,7 +47,7 @@ pub(crate) fn collector() -> &'static Arc<dyn Collector> {
 }
 
 impl Routes {
-    /// Adds the message's copies to this thread's batch. Gives the waiter back if there are none.
+    /// Adds the message's copies to this thread's batch. Returns the waiter if there are no copies.
     pub(crate) fn dispatch<'w>(
         &self,
         message: &Message<'_>,
@@ -72,7 +72,7 @@ impl Routes {
                 self.refuse(message, waiter, error);
                 return None;
             }
-            // Nobody will send it again, so the other destinations still get it.
+            // The message will not be retried, so the other destinations still get it.
             self.refuse(message, Waiter::None, error);
         }
         if targets.is_empty() {
@@ -123,7 +123,7 @@ impl Routes {
             .flatten();
         let (level_2, level_4) = match streams {
             Some(streams) if message.id.is_empty() && chains.is_none() => (streams.try_level_2(), None),
-            // One saved copy is not worth activating a format, which ends rollback.
+            // Saving a single copy is not worth activating a format, which rules out a downgrade.
             Some(streams) if targets.len() > 2 || chains.is_some() => (None, streams.try_level_4()),
             _ => (None, None),
         };

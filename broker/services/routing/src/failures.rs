@@ -37,7 +37,7 @@ impl Reason {
     }
 }
 
-/// Whether the destination would refuse the same message again, however much room it has.
+/// Whether the destination would refuse the same message again, regardless of its free capacity.
 pub fn is_permanent(error: &Error) -> bool {
     Reason::of(error) == Reason::TooLarge
         || matches!(

@@ -17,7 +17,7 @@ use crate::dispatch::flush;
 use crate::outcomes::{Outcome, Waiter};
 use crate::{Message, Routes, is_permanent, sources};
 
-/// How long a batch yields to live subscribers that are behind. Like any publisher, it does not wait for them for good.
+/// The pause before a batch when live subscribers are behind. It is bounded, as for any publisher.
 const BACKPRESSURE: Duration = Duration::from_millis(10);
 
 /// A message of the source stream.
@@ -45,7 +45,7 @@ impl Forwarded {
     }
 }
 
-/// After an error, forward the same messages again, or start anywhere before them.
+/// After an error, resume from the same messages or from any earlier position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     #[error("the owner may not publish to the subject")]
@@ -54,7 +54,7 @@ pub enum ForwardError {
     Streams(#[from] Error),
 }
 
-/// Links each copy to the previous one for its destination, which refuses it unless it has that one.
+/// Links each copy to the previous one for the same destination. A destination refuses a copy whose predecessor it lacks.
 #[derive(Default)]
 pub(crate) struct Chains {
     /// The last sequence that was submitted to each destination.
@@ -110,7 +110,7 @@ impl Chains {
     }
 }
 
-/// Copies that wait for their commit. Dropping it does not withdraw them.
+/// Copies awaiting commit. Dropping this does not cancel them.
 pub(crate) struct Submitted {
     outcomes: Vec<oneshot::Receiver<Outcome>>,
     skips_refusals: bool,
@@ -120,7 +120,8 @@ impl Submitted {
     /// Waits until all destinations have the messages.
     ///
     /// # Errors
-    /// A destination is full or unavailable. One that a message can never fit is skipped, counted and logged instead.
+    /// A destination is full or unavailable. If a message can never fit a destination, that copy is skipped, counted and logged
+    /// instead.
     pub(crate) async fn stored(self) -> Result<(), Error> {
         for outcome in self.outcomes {
             if let Err(error) = outcome.await.unwrap_or(Err(Error::OutcomeUnknown))
@@ -138,7 +139,7 @@ pub struct Forwarder {
     routes: Arc<Routes>,
     source: StreamId,
     chains: Chains,
-    /// A message is in no chain, so later ones could move a destination's mark past it.
+    /// A message was not submitted, so later ones could advance a destination's mark past it.
     has_gap: bool,
     gate: Arc<Gate>,
 }
@@ -162,7 +163,8 @@ impl Forwarder {
         self
     }
 
-    /// Names the source's [upstream](Streams::upstream), where a full outbox must not hold copies back.
+    /// Sets the source's [upstream](Streams::upstream) streams. Copies to them form a cycle, so their full outboxes must not
+    /// block them.
     pub(crate) fn set_cycle(&mut self, level: Level6, upstream: Vec<StreamId>) {
         self.chains.cycle = Some((level, upstream));
     }
@@ -187,11 +189,11 @@ impl Forwarder {
         self.has_gap = false;
     }
 
-    /// Submits a batch to the durable destinations. One that lacks a message since the last [`reset`](Self::reset) refuses
-    /// its copies, and the others store theirs. The caller checks permissions. Cancel safe.
+    /// Submits a batch to the durable destinations. A destination that has missed a message since the last
+    /// [`reset`](Self::reset) refuses its copies; the others store theirs. The caller checks permissions. Cancel safe.
     ///
     /// # Errors
-    /// The destinations of a message are not known. Every batch fails from then until the next reset.
+    /// A message's destinations could not be resolved. All further batches fail until the next reset.
     pub(crate) async fn submit(&mut self, messages: &[Forwarded]) -> Result<Submitted, Error> {
         let mut submitted = Submitted {
             outcomes: Vec::new(),

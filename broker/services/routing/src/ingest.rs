@@ -20,23 +20,23 @@ use crate::{Message, Routes};
 pub struct Ingest {
     pub(crate) routes: Arc<Routes>,
     pub(crate) stream: StreamRef,
-    /// The client that publishes to a stream with TTLs or schedules. The broker's own messages schedule nothing.
+    /// The publishing user, set for streams with TTLs or schedules. The broker's own messages cannot create schedules.
     pub(crate) user: Option<Box<str>>,
 }
 
-/// What a refused message means for those that are stored with it.
+/// The effect of a refused message on the rest of its batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnRefusal {
     Continue,
     Stop,
-    /// None is stored. Receipts may be left out, except for the last.
+    /// Nothing is stored. Only the last message is guaranteed a receipt.
     Abort,
 }
 
 /// A message's outcome in all destinations.
 pub type Receipt = Result<Stored, Error>;
 
-/// Messages whose outcomes are being collected.
+/// The receipts collected so far for one batch.
 pub(crate) struct Collecting {
     pub(crate) receipts: Vec<Receipt>,
     pub(crate) remaining: usize,
@@ -93,8 +93,8 @@ impl Ingest {
         )
     }
 
-    /// Stores at least one message in the stream, and then in the other destinations. `done` must not publish.
-    /// The stream must allow batches, which implies format 5.
+    /// Stores a non-empty batch in the stream, and then in the other destinations. `done` must not publish. The stream must
+    /// allow batches, which implies format 5.
     ///
     /// # Errors
     /// Nothing is stored, and `done` is not called.

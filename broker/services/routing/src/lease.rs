@@ -1,7 +1,7 @@
-//! Whether this node's table is recent enough to acknowledge by.
+//! The lease that decides whether this node's routing table is current enough to acknowledge publishes.
 //!
-//! A node that has caught up may use its table for [`ROUTE_LEASE`], and whoever adds a route waits that long for a node that does
-//! not confirm it. Only publishing renews the lease, so an idle account costs nothing.
+//! A node that has caught up may use its table for [`ROUTE_LEASE`]. Adding a route waits that long for any node that does not
+//! confirm it. Only publishing renews the lease, so an idle account costs nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,7 +22,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Lease {
     epoch: Instant,
-    /// Since `epoch`.
+    /// Milliseconds since `epoch`.
     expiry_ms: AtomicU64,
     is_renewing: AtomicBool,
     attempted: Notify,
@@ -91,7 +91,8 @@ impl Routes {
         timeout(limit, current).await.map_err(|_| Error::NotAvailable)
     }
 
-    /// New streams are not enforced in an account without sources, so a lease says nothing about them.
+    /// Whether the table may miss new streams. In an account without route sources, stream creation does not wait for other
+    /// nodes, so the lease does not cover it.
     pub(crate) fn may_lack_streams(&self) -> bool {
         self.shared.is_clustered && self.table.load().sources.is_empty()
     }

@@ -1,4 +1,4 @@
-//! A message on its way to its destinations.
+//! The message type that routing operates on, in borrowed and owned forms.
 
 use mainstem_record::Origin;
 use mainstem_streams::Pipeline;
@@ -15,30 +15,30 @@ pub struct Message<'a> {
     pub payload: &'a [u8],
     /// Unless empty, each destination stores one message with this ID within its duplicate window.
     pub id: &'a [u8],
-    /// QoS 1 or an equivalent: MQTT sessions keep the message.
+    /// Published with QoS 1 or an equivalent, so MQTT sessions store it.
     pub at_least_once: bool,
-    /// Its stream and sequence, if a [`Forwarder`](crate::Forwarder) sends it.
+    /// The source stream and sequence, if a [`Forwarder`](crate::Forwarder) sends the message.
     pub forwarded: Option<(StreamId, SourceSeq)>,
-    /// It came through an exchange, so the caller has already followed the bindings of `amq.topic`.
+    /// The message came through an exchange, so the caller has already followed the bindings of `amq.topic`.
     pub from_exchange: bool,
     /// A NATS message that the core does not give to taps, so the table must supply its capturing stream.
     pub bypasses_taps: bool,
-    /// Its subject is a `CC` or `BCC` key. Queues get only the original, which the caller has routed to them.
+    /// The subject is a `CC` or `BCC` key. Queues get only the original, which the caller has routed to them.
     pub is_carbon_copy: bool,
-    /// Its destinations are only being looked up, so they must not count it.
+    /// A lookup of destinations only; they must not count the message in their statistics.
     pub is_probe: bool,
     /// A probe that stands for any payload, so destinations must not validate it.
     pub is_placeholder: bool,
     /// Streams that must not get a copy.
     pub exclude: &'a [StreamId],
-    /// For a publisher whose retry must skip the destinations that have the message.
+    /// The destinations that already have the message, which a retry must skip.
     pub copies: Option<&'a Copies>,
     /// An earlier attempt was refused, so a full queue does not dead-letter the message again.
     pub is_retry: bool,
-    /// For a publisher that resends all unacknowledged messages after a transient failure.
+    /// Set by a publisher that resends all unacknowledged messages after a transient failure.
     pub pipeline: Option<&'a Pipeline>,
-    /// The publisher [sets it aside](crate::Routes::set_aside) after a [permanent](crate::is_permanent) refusal. That outcome then
-    /// means that all other destinations have it.
+    /// The publisher [quarantines](crate::Routes::quarantine) the message after a [permanent](crate::is_permanent) refusal. That
+    /// outcome then means that all other destinations have it.
     pub may_be_set_aside: bool,
 }
 

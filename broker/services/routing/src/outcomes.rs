@@ -21,13 +21,13 @@ pub(crate) const NEW: Stored = Stored {
     duplicate: false,
 };
 
-/// Who gets a message's outcome.
+/// The recipient of a message's outcome.
 pub(crate) enum Waiter<'a> {
     None,
     Front(FrontId, Cow<'a, [u8]>),
     /// A task that retries until it succeeds, and so must skip destinations that the message can never fit.
     Task(oneshot::Sender<Outcome>),
-    /// A client in this process, which is told of every refusal.
+    /// An in-process client, which receives every refusal.
     Client(oneshot::Sender<Outcome>),
     /// A JetStream publisher whose own stream has the message.
     PubAck {
@@ -70,12 +70,12 @@ const ESCAPE: u8 = b' ';
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ticket<'a> {
     Unawaited,
-    /// The only copy of a message needs no state.
+    /// A message with a single copy, which needs no join state.
     Single(FrontId, &'a [u8]),
-    /// Names its stream if the publisher tracks [`Copies`].
+    /// One of several copies. Includes the copy's stream if the publisher tracks [`Copies`].
     Joined(u64, Option<StreamId>),
     Staged(u64),
-    /// One of the messages of an [`Ingest::store`](crate::Ingest::store). It takes the place of a reply subject.
+    /// One message of an [`Ingest::store`](crate::Ingest::store) batch. Used instead of a reply subject.
     Member(u64, u32),
     /// Wraps the ticket of a copy that becomes a dead letter if its queue is full.
     Overflowing(u64, &'a [u8]),
@@ -96,7 +96,7 @@ impl<'a> Ticket<'a> {
         }
     }
 
-    /// `None` for a reply subject.
+    /// Returns `None` for a plain reply subject.
     fn decode(bytes: &'a [u8]) -> Option<Self> {
         Some(match bytes.strip_prefix(&[ESCAPE])? {
             [1, front, ticket @ ..] => Self::Single(FrontId(*front), ticket),
@@ -131,7 +131,7 @@ pub(crate) fn copy_ticket(ticket: &[u8], stream: StreamId) -> Option<Vec<u8>> {
     }
 }
 
-/// Every ticket comes back exactly once, so the proposers' queues bound these maps.
+/// State of publishes awaiting outcomes. Every ticket gets exactly one outcome, so the proposal queues bound these maps.
 #[derive(Default)]
 pub(crate) struct InFlight {
     last_id: u64,
@@ -153,7 +153,7 @@ pub(crate) struct Staged {
     pub(crate) buffered: Buffered,
     pub(crate) stream: StreamRef,
     pub(crate) reply: Vec<u8>,
-    /// It has a message ID, so a retry gets the same sequence.
+    /// The publish has a message ID, so a retry gets the same sequence.
     pub(crate) may_repeat: bool,
 }
 
@@ -164,7 +164,7 @@ impl InFlight {
         self.last_id
     }
 
-    /// Returns the receipts after the last one.
+    /// Records one receipt. Returns the collector once it has all of them.
     fn receive(&mut self, id: u64, at: u32, receipt: Receipt) -> Option<Collecting> {
         let collecting = self.collecting.get_mut(&id)?;
         *collecting.receipts.get_mut(at as usize)? = receipt;
@@ -193,7 +193,8 @@ impl InFlight {
         self.last_id
     }
 
-    /// Returns the join after its last copy: with the first error, or as a duplicate if all copies were.
+    /// Records one copy's outcome, and returns the join after the last. Its outcome is the first error, or a duplicate if all
+    /// copies were duplicates.
     fn settle(&mut self, id: u64, stream: Option<StreamId>, outcome: Outcome) -> Option<Join> {
         let join = self.joined.get_mut(&id)?;
         if let (Some(copies), Some(stream), Ok(_)) = (&join.copies, stream, &outcome) {
@@ -270,7 +271,7 @@ impl Shared {
         while let Some(next) = outcomes.peek() {
             if is_plain(next) {
                 let plain = std::iter::from_fn(|| outcomes.next_if(is_plain));
-                // NATS clients get no answer for an unknown outcome.
+                // NATS clients get no response for an unknown outcome.
                 let mut known =
                     plain.filter(|published| !matches!(published.result, Err(Error::OutcomeUnknown)));
                 match self.outlet() {
@@ -331,7 +332,7 @@ impl Shared {
         }
     }
 
-    /// Collects the PubAck of a batch's member, and gives any other answer back.
+    /// If the response is the PubAck of a batch member, records it as a receipt. Returns any other response unchanged.
     fn unless_member<'a>(&self, answer: Answer<'a>) -> Option<Answer<'a>> {
         let (Some(_), Some(Ticket::Member(id, at))) = (&answer.stream, Ticket::decode(&answer.ticket)) else {
             return Some(answer);
@@ -347,7 +348,7 @@ impl Shared {
         }
     }
 
-    /// Records a failed copy. A destination that was deleted meanwhile misses nothing.
+    /// Counts and logs a failed copy. A copy for a destination that has since been deleted counts as a success.
     fn review(&self, account: &str, stream: &str, outcome: Outcome) -> Outcome {
         let is_deleted = || {
             self.streams()
@@ -355,7 +356,7 @@ impl Shared {
         };
         match &outcome {
             Err(Error::StreamNotFound) if is_deleted() => return Ok(NEW),
-            // A forwarded copy behind one that failed, which was recorded.
+            // `WrongLastSequence` means that an earlier forwarded copy failed, which was already recorded.
             Ok(_) | Err(Error::WrongLastSequence { .. }) => {}
             Err(error) => self.failures.record(account, Some(stream), error),
         }
@@ -377,7 +378,8 @@ impl Shared {
 }
 
 impl Staged {
-    /// Sends the message on if its stream has it. That includes a duplicate: the first attempt may have ended between the two steps.
+    /// Forwards the message to its other destinations once its own stream has it. Duplicates too: the first attempt may have
+    /// failed between the two steps.
     fn resume(self, outcome: Outcome, total: Box<str>) -> Option<Answer<'static>> {
         let Self {
             mut buffered,
@@ -423,7 +425,7 @@ struct Answer<'a> {
     total: Box<str>,
 }
 
-/// Wakes a task, or returns what a frontend is to be told.
+/// Wakes a waiting task, or returns the response for a frontend.
 fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
     match waiter {
         Waiter::None => None,

@@ -21,7 +21,7 @@ pub fn may_read(
     }
     let is_all_clear =
         || !principal.denies_any(b">", Reach::Topics) && is_clear(b"$KV.>") && is_clear(b"$O.>");
-    // A copy outlives changes to its origin, so only the source's own filters tell what it holds.
+    // Copied messages outlive changes to the origin, so only the source's own filter bounds their subjects.
     let is_source_clear = |source: &StreamSource| match &*source.filter_subject {
         "" => is_all_clear(),
         filter => is_clear(filter.as_bytes()),
@@ -30,12 +30,12 @@ pub fn may_read(
         Some(stream) => {
             stream.origins().all(is_source_clear) && subjects(&stream).iter().all(|subject| is_clear(subject))
         }
-        // Another node may know the stream, so it could hold any subject that a stream can capture.
+        // The stream may exist on another node, so assume that it holds every subject that a stream can capture.
         None => is_all_clear(),
     }
 }
 
-/// The filters of the messages in a stream. Those of a Kafka partition, `a=b:3`, have the topic's subject.
+/// The subject filters of a stream's messages. A Kafka partition such as `a=b:3` uses its topic's subject.
 pub fn subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
     let mut subjects: Vec<Vec<u8>> = stream
         .subjects
@@ -63,7 +63,7 @@ pub fn subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
     subjects
 }
 
-/// Renaming a message must neither reveal a denied subject nor write to one.
+/// A subject transform must neither reveal a denied subject nor write to one.
 pub fn may_transform(principal: &Principal, stream: &StreamConfig, transform: &SubjectTransform) -> bool {
     may_read(principal, &[transform.filter()], || {
         Some(Arc::new(stream.clone()))

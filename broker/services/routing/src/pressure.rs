@@ -1,4 +1,4 @@
-//! Pausing only the publishers of a destination that cannot keep up.
+//! Backpressure that pauses only the publishers of a destination that cannot keep up.
 
 use std::sync::Arc;
 

@@ -42,7 +42,8 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Asks for one outcome through [`Outlet::published`](mainstem_streams::Outlet::published), once all destinations have theirs.
+/// Requests a single outcome through [`Outlet::published`](mainstem_streams::Outlet::published), once all destinations have
+/// responded.
 #[derive(Clone, Copy)]
 pub struct Ack<'a> {
     pub front: FrontId,
@@ -51,7 +52,8 @@ pub struct Ack<'a> {
 
 /// Proof that a client may publish a message.
 pub struct Authorized {
-    /// MQTT subscribers take its live copy for a JetStream publish, and expect it from their stream.
+    /// The message must be stored for MQTT sessions: subscribers treat its live copy as a JetStream publish, and expect it from
+    /// their stream.
     is_for_sessions: bool,
 }
 
@@ -143,7 +145,7 @@ impl Authorized {
     }
 }
 
-/// How a message's live copy differs from it.
+/// The reply subject and headers of a message's live copy.
 struct Live {
     reply: Vec<u8>,
     headers: Option<Vec<u8>>,
@@ -184,7 +186,7 @@ impl Live {
     }
 }
 
-/// Publishes a message of the broker's own on a node without streams.
+/// Publishes a broker-generated message on a node without streams.
 pub fn inject(node: &Node, account: &Arc<Account>, message: &Message<'_>) {
     let mut injection = Injection::new(account).captured();
     Live::new(None, message).push(&mut injection, message);
@@ -200,8 +202,8 @@ pub struct Publication {
 }
 
 impl Publication {
-    /// Waits for all destinations. One that the message can never fit is skipped, counted and logged, unless the
-    /// message [may be set aside](Message::may_be_set_aside). Call it once.
+    /// Waits for all destinations. If the message can never fit one, that copy is skipped, counted and logged, unless the
+    /// message [may be quarantined](Message::may_quarantine). Call it once.
     ///
     /// # Errors
     /// A destination may lack the message.
@@ -258,7 +260,7 @@ impl Routes {
         }
     }
 
-    /// Dispatches a message, now or once the table is current. Gives the waiter back if nothing stores the message.
+    /// Dispatches a message, now or once the table is current. Returns the waiter if nothing stores the message.
     pub(crate) fn submit<'w>(
         self: &Arc<Self>,
         message: &Message<'_>,

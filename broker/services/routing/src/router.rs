@@ -15,7 +15,8 @@ use crate::outcomes::InFlight;
 use crate::undeliverable::Tally;
 use crate::{Admission, BoxFuture, Overflow, Routes};
 
-/// There is one for each start of the stream service. It is created first, to learn of the existing streams.
+/// The node's routing tables. One is created before each start of the stream service, so that it is notified of the existing
+/// streams.
 pub struct Router {
     shared: Arc<Shared>,
     accounts: Mutex<HashMap<Box<str>, Arc<Routes>>>,
@@ -71,7 +72,7 @@ impl Router {
         })
     }
 
-    /// The stream service has started.
+    /// Called once the stream service has started.
     pub fn open(&self, streams: &Arc<Streams>) {
         self.shared
             .service
@@ -82,7 +83,7 @@ impl Router {
         self.shared.overflow.get_or_init(|| overflow);
     }
 
-    /// Streams were turned off while the broker keeps running.
+    /// Called when a reload disables streams.
     pub fn close(&self) {
         let accounts = std::mem::take(&mut *self.accounts.lock());
         accounts.values().for_each(|routes| routes.close());
@@ -99,7 +100,7 @@ impl Router {
         Arc::clone(self.accounts.lock().entry(account.into()).or_insert_with(new))
     }
 
-    /// Where tasks that maintain routes run.
+    /// The runtime for tasks that maintain routes.
     pub fn runtime(&self) -> &Handle {
         &self.shared.runtime
     }
@@ -124,7 +125,7 @@ impl Router {
         })
     }
 
-    /// See [`Outlet::published`]. Publishers get their outcomes through the outlet, under their own frontend's ID.
+    /// See [`Outlet::published`]. Publishers receive their outcomes as stream events, under their own frontend's ID.
     pub fn published(&self, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         self.shared.published(account, outcomes);
     }
@@ -134,7 +135,7 @@ impl Router {
         self.shared.failures.counts()
     }
 
-    /// Messages that were [set aside](Routes::set_aside) since the start, by source and outcome.
+    /// Messages [quarantined](Routes::quarantine) since startup, by source and outcome.
     pub fn undeliverable(&self) -> Vec<(&'static str, &'static str, u64)> {
         self.shared.undeliverable.counts()
     }

@@ -1,4 +1,4 @@
-//! An account's routing table: changing it, and keeping the core's taps in step.
+//! Updates an account's routing table and keeps the core's taps in sync with it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -37,12 +37,12 @@ pub struct Routes {
 
 type Named = (Vec<Vec<u8>>, Arc<dyn Destination>);
 
-/// What is needed to undo the table's entries.
+/// The registrations behind the table's entries, kept so that they can be removed.
 #[derive(Default)]
 struct Registry {
     captures: HashMap<StreamId, Capture>,
     named: HashMap<Box<str>, Named>,
-    /// One for all filters, so that it takes each message once.
+    /// A single tap for all filters, so that overlapping filters capture a message only once.
     tap: Option<Arc<dyn Tap>>,
     taps: HashMap<Vec<u8>, TapId>,
 }
@@ -69,7 +69,7 @@ impl Routes {
         }
     }
 
-    /// A connection's table. It is looked up again after a reload has restarted the stream service.
+    /// Returns a connection's cached table, looking it up again if a reload has restarted the stream service.
     pub fn cached(
         cache: &mut Option<Arc<Self>>,
         look_up: impl FnOnce() -> Option<Arc<Self>>,
@@ -127,7 +127,7 @@ impl Routes {
         })
     }
 
-    /// False if nothing would get the message, whatever its headers and payload.
+    /// Returns false if the message would have no receiver, regardless of its headers and payload.
     pub fn may_have_receiver(&self, message: &Message<'_>) -> bool {
         let (targets, result) = self.table.load().resolve(&Message {
             at_least_once: true,
@@ -248,7 +248,7 @@ impl Routes {
         });
     }
 
-    /// Removes all routes for good, which releases the streams.
+    /// Removes all routes permanently, which releases the stream handles.
     pub(crate) fn close(&self) {
         self.change(|registry, table| {
             let captures = registry

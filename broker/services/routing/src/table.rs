@@ -154,7 +154,8 @@ impl Table {
     }
 }
 
-/// The block with the mark that sessions get the message from their stream; `None` if it has that mark.
+/// Adds the header that tells live MQTT subscribers to expect the message from their stream. Returns `None` if it is already
+/// present.
 pub(crate) fn marked(headers: &[u8]) -> Option<Vec<u8>> {
     (!mainstem_message::is_stored(headers)).then(|| mainstem_message::with_qos(headers, 1))
 }

@@ -1,4 +1,5 @@
-//! Each account's stream of messages that can never be delivered, so that they block nothing and an operator can find them.
+//! Each account's quarantine stream for messages that can never be delivered. There they block nothing, and an operator can
+//! inspect them.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ pub const UNDELIVERABLE_STREAM: &str = reserved::UNDELIVERABLE;
 const SUBJECT: &str = "$MAINSTEM.undeliverable";
 /// The stream gets the first size that the account can reserve. When it is full, its oldest messages are dropped.
 const SIZES: [i64; 3] = [64 << 20, 4 << 20, 256 << 10];
-/// Distinct causes that are remembered as logged.
+/// Maximum distinct causes remembered for log deduplication.
 const MAX_CAUSES: usize = 1_024;
 
 /// A message and why it cannot be delivered.
@@ -31,7 +32,7 @@ pub struct Undeliverable<'a> {
     pub sender: &'a str,
     /// Each distinct reason is logged once, so it must not vary with the message.
     pub reason: &'a str,
-    /// As its publisher wrote it.
+    /// The topic as the publisher sent it.
     pub topic: &'a str,
     /// Only its origin, headers, payload and ID are used.
     pub message: Message<'a>,
@@ -93,8 +94,8 @@ impl Tally {
 }
 
 impl Routes {
-    /// Stores, counts and logs a message, after which its sender may be acknowledged. If limits or a full disk rule the stream
-    /// out, the message is only counted and logged.
+    /// Stores, counts and logs an undeliverable message, after which its sender may be acknowledged. If limits or a full disk
+    /// prevent storing it, it is only counted and logged.
     ///
     /// # Errors
     /// The store is temporarily unavailable: try again, and do not acknowledge the message.
@@ -162,7 +163,7 @@ impl Routes {
         };
         let (task, outcome) = oneshot::channel();
         let ticket = self.shared.ticket(Waiter::Task(task), 1, None);
-        // A full account must take it too: the backlog that fills the account may be waiting behind this message.
+        // Bypass the account's limit: the backlog that fills the account may be waiting behind this message.
         let bytes = subject.len() + headers.len() + payload.len();
         with_batch(|batch| {
             batch.to_make_room(&stream, bytes).push(&publish, &ticket);

@@ -45,7 +45,8 @@ impl Right {
         }
     }
 
-    /// Returns the subject's stored name. A name without a subject stands for a context, or the whole registry.
+    /// Checks this right, and returns the subject's canonical name. A name without a subject part denotes a context, or the
+    /// whole registry.
     pub fn check<'a>(self, principal: &Principal, subject: &'a str) -> Result<&'a str, Error> {
         let subject = canonical_name(subject)?;
         if self.is_granted(principal, subject) {

@@ -30,12 +30,12 @@ static JOBS: LazyLock<mpsc::Sender<Job>> = LazyLock::new(|| {
     sender
 });
 
-/// Has no effect after the first job.
+/// Sets the number of threads. Has no effect after the first job.
 pub fn set_compute_threads(threads: usize) {
     THREADS.store(threads.max(1), Ordering::Relaxed);
 }
 
-/// Runs a job off the async runtime. Callers wait their turn, and a job whose caller has gone is skipped.
+/// Runs a job off the async runtime. Callers wait for a free thread, and a job is skipped if its caller was cancelled.
 pub async fn compute<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     let (sender, result) = oneshot::channel();
     let job: Job = Box::new(move || {

@@ -1,4 +1,4 @@
-//! Soft and permanent deletion. The error texts are those that clients of other registries match.
+//! Soft and permanent deletion. The error texts match other registries', because clients compare them.
 
 use crate::access::Right;
 use crate::row::{Row, Subject};
@@ -7,7 +7,8 @@ use crate::store::Plan;
 use crate::{Code, Error, Scope, VersionId};
 
 impl Scope {
-    /// Returns the deleted versions. A permanent delete must follow a soft one, and also removes the subject's settings.
+    /// Deletes a subject, and returns the deleted versions. A permanent delete must follow a soft one, and also removes the
+    /// subject's settings.
     pub async fn delete_subject(&self, subject: &str, permanent: bool) -> Result<Vec<u32>, Error> {
         let subject = Right::Delete.check(&self.principal, subject)?.to_owned();
         let versions = self
@@ -18,7 +19,7 @@ impl Scope {
         Ok(versions)
     }
 
-    /// Returns the version's number.
+    /// Deletes one version, and returns its number.
     pub async fn delete_version(
         &self,
         subject: &str,
@@ -54,7 +55,8 @@ impl Scope {
         self.store.update(plan).await
     }
 
-    /// Frees the definitions that no version has. They are invisible already, so a failure is left to the next permanent delete.
+    /// Erases the definitions that no version uses. They are already invisible, so after a failure the next permanent delete
+    /// retries.
     async fn erase_unused(&self, permanent: bool) {
         let plan = |state: &State| {
             let rows = state.contexts.iter().flat_map(|(name, context)| {

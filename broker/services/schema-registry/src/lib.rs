@@ -44,7 +44,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Until this call, every operation fails as unavailable.
+    /// Connects the registry to the stream service. Until then, every operation fails as unavailable.
     pub fn open(&self, streams: &Arc<Streams>) {
         self.streams.get_or_init(|| Arc::downgrade(streams));
         streams.serve_call(streams, store::serve);

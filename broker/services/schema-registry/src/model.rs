@@ -1,4 +1,4 @@
-//! What the registry holds. The serialized forms are stored.
+//! The registry's data model. Its serialized forms are part of the storage format.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::{Code, Error, Format, Guid, Policy};
 pub(crate) const MAX_NUMBER: u32 = i32::MAX as u32;
 const MAX_SUBJECT_BYTES: usize = 512;
 
-/// All that an ID stands for.
+/// The content that a schema ID identifies: the schema text, references, metadata and rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
     pub format: Format,
@@ -54,7 +54,7 @@ pub struct Reference {
 }
 
 impl Reference {
-    /// The subject's full name, as seen from a context.
+    /// Returns the referenced subject's qualified name, resolved relative to `context`.
     pub(crate) fn subject_in(&self, context: &str) -> String {
         match split_context(&self.subject) {
             ("", name) => format!("{context}{name}"),
@@ -120,7 +120,7 @@ impl Compatibility {
         !matches!(self, Self::None | Self::Backward | Self::BackwardTransitive)
     }
 
-    /// How many of the latest versions count.
+    /// Number of most recent versions that a new schema is checked against.
     pub(crate) fn versions(self) -> usize {
         match self {
             Self::None => 0,
@@ -136,19 +136,19 @@ pub enum Mode {
     #[default]
     ReadWrite,
     ReadOnly,
-    /// Read-only, whatever the modes of the subjects below it.
+    /// Read-only, overriding the modes of the subjects below it.
     #[serde(rename = "READONLY_OVERRIDE")]
     ReadOnlyOverride,
-    /// Requests bring their own IDs and versions, and compatibility is not checked.
+    /// Requests supply their own IDs and versions, and compatibility is not checked.
     Import,
 }
 
-/// Unset fields are inherited.
+/// Compatibility settings of a subject, a context or the registry. Unset fields are inherited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
     pub compatibility: Option<Compatibility>,
     pub policy: Option<Policy>,
-    /// A metadata property. Only versions that agree on it are compared.
+    /// Name of a metadata property. Only versions with the same value for it are compared.
     pub group: Option<String>,
     pub normalize: Option<bool>,
 }

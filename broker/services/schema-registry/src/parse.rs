@@ -13,11 +13,11 @@ use crate::model::split_context;
 use crate::state::State;
 use crate::{Code, Definition, Error, Guid, Reference, Schema, Version, VersionId};
 
-/// Direct and indirect references of one schema.
+/// Maximum number of direct and indirect references of one schema.
 pub const MAX_REFERENCES: usize = 500;
 const CACHE_BYTES: usize = 128 << 20;
 
-/// Keyed by content, so it serves all accounts and is never out of date.
+/// Parsed schemas, keyed by content, so that the cache serves all accounts and is never stale.
 static CACHE: LazyLock<Mutex<Cache>> = LazyLock::new(Mutex::default);
 
 #[derive(Default)]
@@ -69,7 +69,8 @@ struct Dependencies {
 }
 
 impl State {
-    /// `subject` supplies the context of the references. The principal must be permitted to read each, direct or indirect.
+    /// Parses a definition with its references, which are resolved in the context of `subject`. The principal must be permitted
+    /// to read each one, direct or indirect.
     pub fn parse(
         &self,
         principal: &Principal,

@@ -16,9 +16,9 @@ use crate::store::Plan;
 use crate::{Code, Definition, Error, Format, Guid, Mode, Schema, SchemaId, Version, VersionId};
 
 const MAX_VERSIONS: usize = 10_000;
-/// The references, metadata and rules of one schema.
+/// Size limit for the references, metadata and rules of one schema.
 const MAX_EXTRA_BYTES: usize = MAX_SCHEMA_BYTES / 4;
-/// Each comparison is bounded, but a transitive check makes many.
+/// Time limit for a whole compatibility check. Each comparison is bounded, but a transitive check makes many.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A schema as a client sends it.
@@ -26,9 +26,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Submission {
     pub definition: Definition,
     pub normalize: bool,
-    /// Only in [`Mode::Import`].
+    /// An explicit ID, allowed only in [`Mode::Import`].
     pub id: Option<u32>,
-    /// Outside [`Mode::Import`], it must be the next version.
+    /// An explicit version. Outside [`Mode::Import`], it must be the next one.
     pub version: Option<u32>,
 }
 
@@ -49,7 +49,7 @@ pub struct Candidate<'a> {
     definition: Definition,
     pub schema: Arc<Schema>,
     guid: Guid,
-    /// Before normalization and inheritance.
+    /// The GUID as submitted, before normalization and inheritance of metadata and rules.
     submitted_guid: Guid,
 }
 
@@ -129,7 +129,8 @@ impl<'a> Candidate<'a> {
             })
     }
 
-    /// Why the subject's level rejects the schema, against the given version or against those that the level names.
+    /// Returns the reasons why the schema violates the subject's compatibility level. Checks against version `only`, or else the
+    /// versions that the level requires.
     pub fn conflicts(&self, only: Option<u32>) -> Result<Vec<String>, Error> {
         self.schema.check_names()?;
         let (config, started) = (self.state.config(self.subject), Instant::now());
@@ -309,14 +310,14 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// Identifies a definition. It is stored, so its derivation must not change.
+/// Computes a definition's GUID. GUIDs are stored, so the derivation must not change.
 fn guid(state: &State, subject: &str, definition: &Definition, schema: &Schema) -> Result<Guid, Error> {
     let text = if definition.format == Format::Json {
         schema.normalized()?
     } else {
         schema.text().to_owned()
     };
-    // After a permanent delete, the same subject and version can hold another schema.
+    // Include the targets' GUIDs: after a permanent delete, the same subject and version can hold another schema.
     let targets = definition.references.iter().map(|reference| {
         state
             .resolve(subject, reference)

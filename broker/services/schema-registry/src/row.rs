@@ -10,15 +10,16 @@ const VERSION: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Row {
-    /// Written before the version that uses it, and invisible until then. A permanent delete erases only the definition, so the
-    /// ID stays bound to its content.
+    /// A schema ID and its definition. Written before the version that uses it, and invisible until then. A permanent delete
+    /// erases only the definition, so the ID stays bound to its content.
     Schema {
         context: String,
         id: u32,
         guid: Guid,
         definition: Option<Definition>,
     },
-    /// The row named like a context holds that context's settings, and the one without a name the global ones.
+    /// A subject's versions and settings. A row named after a context holds that context's settings; the row with an empty name
+    /// holds the global ones.
     Subject(String, Subject),
 }
 
@@ -35,7 +36,7 @@ pub struct Entry {
     pub version: u32,
     pub id: u32,
     pub deleted: bool,
-    /// If the subject ends with one of the schema's record names, where that starts.
+    /// If the subject name ends with one of the schema's record names, the byte offset of that suffix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record_at: Option<u16>,
 }
@@ -71,7 +72,7 @@ impl Row {
         Ok(out)
     }
 
-    /// An unreadable row is an error: skipping it could reuse its ID.
+    /// Decodes a row. An unreadable row is an error, because skipping it could reuse its ID.
     pub fn decode(payload: &[u8]) -> Result<Self, Error> {
         let row = payload
             .strip_prefix(&[VERSION])

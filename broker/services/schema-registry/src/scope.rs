@@ -10,7 +10,8 @@ use crate::register::Candidate;
 use crate::store::Store;
 use crate::{Definition, Error, STREAM, Schema, SchemaId, Submission, Version, VersionId, View, compute};
 
-/// Every operation checks the principal's permissions. A write returns once a majority has fsynced it.
+/// A principal's handle to its account's registry. Every operation checks the principal's permissions. A write returns once a
+/// majority has fsynced it.
 #[derive(Clone)]
 pub struct Scope {
     pub(crate) store: Arc<Store>,
@@ -35,7 +36,8 @@ impl Scope {
         compute(move || query(&view)).await?
     }
 
-    /// A version with this schema, and the view it is from. IDs never change, so known ones are served even without a quorum.
+    /// Returns a version with this schema ID, and the view that it came from. IDs never change, so known ones are served even
+    /// without a quorum.
     pub async fn by_id(&self, id: SchemaId, subject: &str) -> Result<(View, Version), Error> {
         let mut view = View {
             state: self.store.recent().await?,
@@ -74,7 +76,7 @@ impl Scope {
     pub async fn register(&self, subject: &str, submission: impl Into<Submission>) -> Result<Version, Error> {
         let (principal, submission) = (self.principal.clone(), submission.into());
         let subject = Right::Register.check(&principal, subject)?.to_owned();
-        // All subjects share the IDs.
+        // IDs are shared by all subjects, so choosing one needs the registry-wide permission.
         if submission.id.is_some() {
             Right::Configure.check(&principal, "")?;
         }
@@ -86,7 +88,7 @@ impl Scope {
             .await
     }
 
-    /// The ID that Kafka clients see.
+    /// The cluster ID that Kafka clients see.
     pub fn cluster_id(&self) -> Result<String, Error> {
         let streams = self.store.streams()?;
         Ok(Some(streams.cluster_name())
@@ -95,7 +97,8 @@ impl Scope {
             .to_owned())
     }
 
-    /// The other node that leads the stream. Writes succeed anywhere, but under contention the leader's always win.
+    /// The leader of the registry's stream, if it is another node. Writes succeed on any node, but under contention the leader's
+    /// always win.
     pub fn remote_leader(&self) -> Option<u64> {
         let streams = self.store.streams().ok()?;
         match streams.place_of(&streams.find(&self.store.account, STREAM).ok()?) {

@@ -9,7 +9,7 @@ use crate::{Code, Config, Error, Mode, Scope};
 const MAX_GROUP_BYTES: usize = 255;
 
 impl Scope {
-    /// Changes the fields that are set.
+    /// Updates the fields that are set in `config`, and keeps the others.
     pub async fn set_config(&self, subject: &str, config: Config) -> Result<(), Error> {
         if config
             .group
@@ -26,7 +26,7 @@ impl Scope {
         .await
     }
 
-    /// Returns the configuration that applied before.
+    /// Removes a subject's configuration, and returns the one that applied before.
     pub async fn delete_config(&self, subject: &str) -> Result<Config, Error> {
         self.configure(subject, |state, name, subject| {
             state.check_writable(name)?;
@@ -38,7 +38,7 @@ impl Scope {
         .await
     }
 
-    /// Without `force`, import mode requires that no live version is affected.
+    /// Sets the mode. Without `force`, switching to import mode fails if it affects a live version.
     pub async fn set_mode(&self, subject: &str, mode: Mode, force: bool) -> Result<(), Error> {
         self.configure(subject, move |state, name, subject| {
             if mode == Mode::Import && state.mode(name) != Mode::Import && !force {
@@ -58,7 +58,7 @@ impl Scope {
         .await
     }
 
-    /// Returns the mode that was set.
+    /// Removes a subject's mode, and returns it.
     pub async fn delete_mode(&self, subject: &str) -> Result<Mode, Error> {
         self.configure(subject, |_, name, subject| {
             subject

@@ -10,7 +10,8 @@ use crate::row::{Entry, Row, Subject};
 use crate::{Code, Config, Definition, Error, Guid, Mode, SchemaId, Version, VersionId};
 
 const MAX_BYTES: usize = 128 << 20;
-/// What each ID and subject counts for besides its content. It bounds their number, and so the cost of copying the state.
+/// Bytes charged for each ID and subject in addition to its content. This bounds their number, and so the cost of copying the
+/// state.
 const ROW_BYTES: usize = 1024;
 const VERSION_BYTES: usize = 256;
 
@@ -23,7 +24,7 @@ pub struct State {
     bytes: usize,
 }
 
-/// Each context has its own IDs.
+/// A schema context, which has its own ID space.
 #[derive(Clone, Default)]
 pub struct Context {
     pub schemas: BTreeMap<u32, Stored>,
@@ -34,12 +35,12 @@ pub struct Context {
 pub struct Stored {
     pub guid: Guid,
     pub definition: Option<Arc<Definition>>,
-    /// The subjects with a version of this schema, even a soft-deleted one, in order.
+    /// Sorted names of the subjects that have a version of this schema, including soft-deleted versions.
     pub subjects: Arc<Vec<Arc<str>>>,
 }
 
 impl State {
-    /// Rows may come in any order.
+    /// Applies a row. Rows may arrive in any order.
     pub fn apply(&mut self, row: Row) {
         match row {
             Row::Schema {
@@ -106,13 +107,13 @@ impl State {
         )))
     }
 
-    /// An unknown subject is empty.
+    /// Returns a subject, or an empty one if it is unknown.
     pub fn subject(&self, name: &str) -> &Subject {
         static EMPTY: LazyLock<Subject> = LazyLock::new(Subject::default);
         self.subjects.get(name).map_or(&*EMPTY, |subject| subject)
     }
 
-    /// A subject that has versions.
+    /// Returns a subject, or fails if it has no versions.
     pub fn existing(&self, name: &str, with_deleted: bool) -> Result<&Subject, Error> {
         let subject = Some(self.subject(name)).filter(|subject| {
             subject
@@ -144,7 +145,7 @@ impl State {
         })
     }
 
-    /// Oldest first, including soft-deleted ones.
+    /// Iterates over a subject's versions, oldest first, including soft-deleted ones.
     pub fn versions<'a>(&'a self, subject: &'a str) -> impl DoubleEndedIterator<Item = Version> + 'a {
         self.subject(subject)
             .versions
@@ -168,7 +169,7 @@ impl State {
         self.expand(name, entry?).ok_or_else(Error::no_schema)
     }
 
-    /// The versions that have a schema.
+    /// Iterates over the subject versions that use a schema.
     pub fn uses<'a>(&'a self, id: u32, stored: &'a Stored) -> impl Iterator<Item = (&'a str, &'a Entry)> {
         stored.subjects.iter().flat_map(move |name| {
             self.subject(name)
@@ -179,7 +180,7 @@ impl State {
         })
     }
 
-    /// The versions that refer to one version of a subject, or to any.
+    /// Returns the versions that reference `version` of a subject or, if `None`, any of its versions.
     pub fn referrers(&self, subject: &str, version: Option<u32>) -> Vec<(&str, &Entry)> {
         let (mut found, simple) = (Vec::new(), split_context(subject).1);
         for (name, context) in &self.contexts {
@@ -201,7 +202,7 @@ impl State {
         found
     }
 
-    /// A subject, its context and the global settings.
+    /// The chain of inherited settings: the subject, its context, and the global settings.
     fn lineage(&self, subject: &str) -> [&Subject; 3] {
         [subject, split_context(subject).0, ""].map(|name| self.subject(name))
     }
@@ -231,7 +232,7 @@ impl State {
         }
     }
 
-    /// The row of a subject after a change.
+    /// Returns the row for a subject with `change` applied, without modifying the state.
     pub fn changed(&self, name: &str, change: impl FnOnce(&mut Subject)) -> Row {
         let mut subject = self.subject(name).clone();
         change(&mut subject);

@@ -21,7 +21,7 @@ use crate::state::State;
 use crate::{Code, Error, compute};
 
 pub const STREAM: &str = reserved::SCHEMAS;
-/// Longer than an election.
+/// Timeout for catching up with the stream; longer than an election.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(25);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -79,29 +79,30 @@ pub async fn serve(streams: Arc<Streams>, request: ReadRequest) -> Option<ReadRe
     })
 }
 
-/// The rows to write, and the result once they are written. Only the last row may have a visible effect.
+/// A planned change: the rows to write, and the result to return afterwards. Only the last row may have a visible effect.
 pub type Plan<T> = Result<(Vec<Row>, T), Error>;
 
 pub struct Store {
     streams: Arc<OnceLock<Weak<Streams>>>,
     pub account: Box<str>,
     pub state: ArcSwap<State>,
-    /// The number of [`Follower`](crate::Follower)s, and whether the state was read since the first of them appeared.
+    /// Number of live [`Follower`](crate::Follower)s. `is_loaded` says whether the state was read since the first of them was
+    /// created.
     pub followers: AtomicUsize,
     pub is_loaded: AtomicBool,
     reader: tokio::sync::Mutex<Reader>,
     /// Keeps this node's writers from conflicting with each other.
     writer: tokio::sync::Mutex<()>,
     recent_until: Mutex<Instant>,
-    /// The position that the followers on all nodes are known to have.
+    /// The stream and sequence that the followers on all nodes are known to have reached.
     enforced: Mutex<Option<(StreamId, u64)>>,
 }
 
 #[derive(Default)]
 struct Reader {
-    /// When the last complete read began.
+    /// Start time of the last complete read.
     started: Option<Instant>,
-    /// What a cancelled read got, so that a large registry loads even if every caller times out.
+    /// Progress of a cancelled read, kept so that a large registry loads even if every caller times out.
     partial: Arc<State>,
 }
 
@@ -133,7 +134,7 @@ impl Store {
         }
     }
 
-    /// The state with every write that was acknowledged before this call.
+    /// Returns the state including every write acknowledged before this call.
     pub async fn current(&self) -> Result<Arc<State>, Error> {
         let called = Instant::now();
         let read = Box::pin(async {
@@ -155,7 +156,8 @@ impl Store {
             .map_err(|_| StreamError::NotAvailable)?
     }
 
-    /// Usually without a round trip, and even without a quorum. Confirm a miss with [`current`](Self::current).
+    /// Returns a possibly stale state, usually without a round trip and even without a quorum. Confirm a miss with
+    /// [`current`](Self::current).
     pub async fn recent(&self) -> Result<Arc<State>, Error> {
         self.streams()?;
         if *self.recent_until.lock() <= Instant::now() {
@@ -212,7 +214,7 @@ impl Store {
                 if turn.is_none() {
                     turn = Some(self.writer.lock().await);
                 }
-                // A task, so that a client that disconnects does not leave this node's state behind its own write.
+                // Commit in a separate task, so that a client disconnect cannot leave this node's state behind its own write.
                 match tokio::spawn(Arc::clone(self).commit(state, rows))
                     .await
                     .map_err(|_| StreamError::OutcomeUnknown)?
@@ -231,7 +233,7 @@ impl Store {
         Ok(result)
     }
 
-    /// `false`: the state is out of date, and nothing visible was written.
+    /// Writes the rows conditionally. Returns `false` if `state` is out of date; nothing visible was written then.
     async fn commit(self: Arc<Self>, state: Arc<State>, rows: Vec<Row>) -> Result<bool, Error> {
         let streams = self.streams()?;
         if state.last_seq == 0 {
@@ -262,12 +264,13 @@ impl Store {
                 stored => last_seq = stored?.seq,
             }
         }
-        // The write stands even if this read fails.
+        // The write is committed even if this read fails.
         let _ = self.current().await;
         Ok(true)
     }
 
-    /// Followers cannot read on a miss, so all nodes must know a change before its client does.
+    /// Waits until the followers on all nodes have seen the latest write. Followers cannot read the stream on a miss, so this
+    /// must precede the response to the client.
     async fn notify_followers(&self) -> Result<(), Error> {
         let (stream, seq) = {
             let state = self.state.load();

@@ -1,4 +1,4 @@
-//! Whether a record's schema ID is registered for its topic. No schema is parsed for this.
+//! Checks whether a record's schema ID is registered for its topic, without parsing any schema.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use crate::store::Store;
 use crate::{Error, STREAM, SchemaId};
 
-/// How a serializer derives the subject.
+/// Subject name strategy: how a serializer derives the subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strategy {
     /// `TOPIC-key` or `TOPIC-value`.
@@ -38,12 +38,13 @@ impl Expectation {
     }
 }
 
-/// Answers from this node's copy of one account's registry.
+/// Validates schema IDs against this node's copy of one account's registry.
 #[derive(Clone)]
 pub struct Validator(pub(crate) Arc<Store>);
 
 impl Validator {
-    /// Never blocks. A refusal is final only after [`catch_up`](Self::catch_up).
+    /// Whether `id` is registered under an expected subject. Never blocks. A `false` is final only after
+    /// [`catch_up`](Self::catch_up).
     pub fn accepts(&self, expectation: &Expectation, id: SchemaId) -> bool {
         let state = self.0.state.load();
         state
@@ -56,12 +57,12 @@ impl Validator {
             })
     }
 
-    /// Notices deletions that are more than about a second old. Usually free.
+    /// Refreshes the state if it is more than about a second old, so that deletions are noticed. Usually needs no round trip.
     pub async fn refresh(&self) -> Result<(), Error> {
         self.0.recent().await.map(drop)
     }
 
-    /// Learns of every write that was acknowledged before this call.
+    /// Reads every write that was acknowledged before this call.
     pub async fn catch_up(&self) -> Result<(), Error> {
         self.0.current().await?;
         self.0.is_loaded.store(true, SeqCst);
@@ -75,7 +76,7 @@ impl Validator {
         Follower(self)
     }
 
-    /// An account that has lost its streams has nothing to follow.
+    /// Whether the registry has followers. Always `false` if streams are disabled for the account.
     pub fn is_followed(&self) -> bool {
         self.0.followers.load(SeqCst) > 0
             && !matches!(self.0.streams(), Err(mainstem_streams::Error::AccountDisabled))
@@ -91,8 +92,9 @@ impl Validator {
     }
 }
 
-/// A validator for callers that cannot wait. While one exists, writes are [enforced](mainstem_streams::Streams::enforce) like
-/// routes, and its owner must have the routing table call [`Validator::catch_up`].
+/// A validator for callers that cannot wait. While one exists, registry writes wait for all nodes through
+/// [`enforce`](mainstem_streams::Streams::enforce), as route changes do. Its owner must make the routing table call
+/// [`Validator::catch_up`].
 pub struct Follower(Validator);
 
 impl Deref for Follower {

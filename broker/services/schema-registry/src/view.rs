@@ -11,7 +11,7 @@ use crate::register::Candidate;
 use crate::state::State;
 use crate::{Code, Config, Error, Mode, Schema, SchemaId, Submission, Version, VersionId};
 
-/// Whether a list has soft-deleted items.
+/// Selects whether a list includes soft-deleted items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deleted {
     Exclude,
@@ -25,7 +25,8 @@ impl Deleted {
     }
 }
 
-/// Methods that parse schemas or scan the registry belong in [`Scope::read`](crate::Scope::read).
+/// A snapshot of the registry, filtered by a principal's permissions. Call methods that parse schemas or scan the registry
+/// inside [`Scope::read`](crate::Scope::read).
 pub struct View {
     pub(crate) state: Arc<State>,
     pub(crate) principal: Principal,
@@ -40,7 +41,8 @@ impl View {
         Right::Read.is_granted(&self.principal, subject)
     }
 
-    /// A prefix applies within its context, and within all of them after `:*:`.
+    /// Lists the subjects that start with `prefix`, within the prefix's context. A prefix that starts with `:*:` matches in all
+    /// contexts.
     pub fn subjects<'a>(&'a self, prefix: &'a str, deleted: Deleted) -> impl Iterator<Item = &'a str> {
         let (context, prefix) = split_context(prefix.trim_start_matches(":.:"));
         let selected = self.state.subjects.iter().filter(move |(name, subject)| {
@@ -89,13 +91,13 @@ impl View {
             .filter_map(|(name, entry)| self.state.expand(name, entry))
     }
 
-    /// Only an unambiguous match: in the subject's context, and under that subject if one is named.
+    /// Finds a version with this schema in the context of `subject`, and under that subject if it names one.
     pub(crate) fn find_in_context(&self, id: SchemaId, subject: &str) -> Option<Version> {
         self.uses(id, subject)
             .find(|version| version.subject == subject || split_context(subject).1.is_empty())
     }
 
-    /// A version with this schema. An unqualified subject, or a GUID, is also looked for in the other contexts.
+    /// Finds a version with this schema. For an unqualified subject or a GUID, the other contexts are searched too.
     pub fn find(&self, id: SchemaId, subject: &str) -> Result<Version, Error> {
         let is_open =
             split_context(subject).0.is_empty() && (!subject.is_empty() || matches!(id, SchemaId::Guid(_)));
@@ -144,7 +146,7 @@ impl View {
             .ok_or_else(Error::no_schema)
     }
 
-    /// Why a schema is incompatible with one version, or with those that registration would check.
+    /// Returns the reasons why a schema is incompatible with one version, or with those that registration would check.
     pub fn conflicts(
         &self,
         subject: &str,
@@ -160,7 +162,7 @@ impl View {
             .conflicts(found.map(|found| found.version))
     }
 
-    /// The empty subject has the global settings.
+    /// Returns a subject's configuration, with inherited fields if `inherits` is set. The empty subject has the global settings.
     pub fn config(&self, subject: &str, inherits: bool) -> Result<Config, Error> {
         let subject = self.readable(subject)?;
         match &self.state.subject(subject).config {

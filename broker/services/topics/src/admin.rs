@@ -1,4 +1,4 @@
-//! Creating, changing and deleting topics.
+//! Creates, reconfigures and deletes topics.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::scope::Scope;
 use crate::settings;
 use crate::topic::{self, MARK_KEY, MAX_PARTITIONS, PARTITIONS_KEY, Topic};
 
-/// Partitions that are created or deleted concurrently.
+/// Partitions created or deleted concurrently.
 const AT_ONCE: usize = 64;
 const MAX_REPLICAS: i16 = 5;
 /// How long a lookup waits for missing partitions, and for a leader.
@@ -39,11 +39,11 @@ pub enum Operation {
     Purge,
 }
 
-/// A partition's stream, and the mark of the topic that it belongs to.
+/// A partition's stream, and the incarnation marker of the topic that it belongs to.
 type Marked = (StreamRef, Option<String>);
 
 impl Scope<'_> {
-    /// Whoever may publish to a topic may create it.
+    /// Permission to publish to a topic includes creating it.
     pub fn may_create(&self, name: &str) -> bool {
         self.principal.may_publish(&topic::subject_of(name))
     }
@@ -81,7 +81,7 @@ impl Scope<'_> {
             found => found?,
         };
         authorize(self.may_see(&topic))?;
-        // After a failure or a timeout, the client sees a partition without a leader and asks again.
+        // After a failure or a timeout, the client sees a partition without a leader and retries.
         if topic.is_own() && self.may_create(name) {
             let _ = timeout(LEADER_TIMEOUT, self.complete(&topic)).await;
         }
@@ -102,7 +102,7 @@ impl Scope<'_> {
         authorize(self.may_create(spec.name))?;
         match self.look_up(spec.name).await {
             Ok(topic) => {
-                // A client that retries an interrupted creation takes this error for success.
+                // A client that retries an interrupted creation treats this error as success, so finish the creation first.
                 if rules::is_routed(&topic.config) && !validate_only {
                     self.complete(&topic).await?;
                     self.enforce(&topic, &topic.config).await;
@@ -189,7 +189,7 @@ impl Scope<'_> {
             self.complete(&topic).await?;
         }
         let order = Order::Change(change);
-        // Clients are shown the settings of partition 0, so it comes last.
+        // Clients see the settings of partition 0, so update it last.
         for partition in (0..topic.partitions).rev() {
             if let Some(stream) = self.stream(&topic, partition) {
                 order.give(self.store, &stream, topic.mark()).await?;
@@ -270,7 +270,7 @@ impl Scope<'_> {
         topic.partition(&self.store.streams, self.account(), partition as i32)
     }
 
-    /// Also finds a topic that another node has just created.
+    /// Looks up a topic, even one that another node has just created.
     async fn look_up(&self, name: &str) -> Result<Topic, Refused> {
         tokio::task::coop::consume_budget().await;
         check_name(name)?;
@@ -363,13 +363,13 @@ impl Scope<'_> {
         Ok(())
     }
 
-    /// Creates those that are missing.
+    /// Creates the missing partitions in the range.
     async fn create_partitions(&self, topic: &Topic, partitions: Range<u32>) -> Result<(), Refused> {
         let missing: Vec<u32> = partitions
             .filter(|partition| self.stream(topic, *partition).is_none())
             .collect();
         for some in missing.chunks(AT_ONCE) {
-            // All run to completion, so that a rollback finds them.
+            // Let all run to completion, so that a rollback finds them.
             let created = join_all(
                 some.iter()
                     .map(|partition| self.create_partition(topic, *partition)),
@@ -393,9 +393,9 @@ impl Scope<'_> {
         let there = streams.look_up(account, &config.name).await.map_err(refused)?;
         let of_there = streams.config(account, &config.name);
         match of_there.as_deref().and_then(topic::mark) {
-            // Somebody else adds what is missing as well.
+            // A concurrent request has created the same partition.
             mark if mark == topic.mark() => return Ok(()),
-            // It is left of a topic that was deleted.
+            // The stream is left over from a deleted topic of the same name.
             Some(mark) => Order::Delete.give(self.store, &there, Some(mark)).await?,
             None => {
                 let why = format!("stream {} already exists and is not a partition", config.name);

@@ -13,14 +13,14 @@ use crate::transactions::requests::Enlistment;
 const MARK: u8 = Service::Kafka as u8;
 const VERSION: u8 = 1;
 
-/// Where clients reach the node.
+/// Requests the node's advertised listeners.
 const ADDRESS: u8 = 0;
-/// Something is to be done to a stream that the node leads.
+/// Runs a command on a stream that the node leads.
 const ORDER: u8 = 1;
-/// Partitions are to be added to a transaction that the node coordinates.
+/// Adds partitions to a transaction that the node coordinates.
 const ENLISTMENT: u8 = 2;
 
-/// What a node tells Kafka clients about itself.
+/// The listeners and rack that a node advertises to Kafka clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Advertised {
     /// Host and port of the internal listener, its plaintext port, the external listener and its plaintext port.
@@ -30,7 +30,7 @@ pub struct Advertised {
 }
 
 impl Advertised {
-    /// Before format 5, nodes write and read only the first listener. Port 0 stands for none.
+    /// Before format 5, nodes write and read only the first listener. Port 0 means no listener.
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         for listener in &self.listeners {
@@ -42,7 +42,7 @@ impl Advertised {
         out.into()
     }
 
-    /// Reads the response to [`address`].
+    /// Decodes the response to [`address_request`].
     pub fn decode(answer: &[u8]) -> Self {
         let mut reader = Reader::new(answer);
         let listeners = std::array::from_fn(|_| {
@@ -74,7 +74,7 @@ pub(crate) fn enlistment(enlistment: &Enlistment) -> Bytes {
     out.into()
 }
 
-/// Answers a question; `None`: nothing took effect here.
+/// Handles a request from another node. `None` means that it had no effect here.
 pub async fn answer(store: Option<&Topics>, own: &Advertised, question: &[u8]) -> Option<Bytes> {
     let mut reader = Reader::new(question);
     let (MARK, VERSION) = (reader.u8().ok()?, reader.u8().ok()?) else {
@@ -100,7 +100,7 @@ pub async fn answer(store: Option<&Topics>, own: &Advertised, question: &[u8]) -
     }
 }
 
-/// `None`: another node leads the stream.
+/// Encodes a command's result. Returns `None` if another node leads the stream.
 fn outcome(done: Result<(), Refused>) -> Option<Bytes> {
     let (code, why) = match done {
         Err((ErrorCode::NOT_LEADER_OR_FOLLOWER, _)) => return None,
@@ -112,7 +112,7 @@ fn outcome(done: Result<(), Refused>) -> Option<Bytes> {
     Some(out.into())
 }
 
-/// What became of an order.
+/// Decodes a command's result.
 pub(crate) fn read_outcome(answer: &[u8]) -> Result<(), Refused> {
     let mut reader = Reader::new(answer);
     let read = |reader: &mut Reader<'_>| Ok::<_, Truncated>((reader.signed()?, text(reader)?));

@@ -4,10 +4,10 @@ use mainstem_streams::Error;
 use mainstem_streams::error::WriterRefusal;
 use wire_kafka::ErrorCode;
 
-/// Why something is not done, as clients are told. The text may be empty.
+/// A Kafka error code and message for the client. The message may be empty.
 pub type Refused = (ErrorCode, String);
 
-/// A refusal in words, for clients that do not know Kafka's codes.
+/// Describes a refusal for clients that do not know Kafka's error codes.
 pub fn describe((code, why): Refused) -> String {
     match code {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "topic or partition not found".into(),
@@ -24,7 +24,7 @@ pub(crate) fn refused(error: Error) -> Refused {
     (code(&error), error.to_string())
 }
 
-/// What became of a write or a read, as clients are told. They try again where the code says that this may help.
+/// Maps the error of a read or write to a Kafka code. Clients retry if the code is retriable.
 pub(crate) fn code(error: &Error) -> ErrorCode {
     match error {
         Error::StreamNotFound => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -56,10 +56,10 @@ pub(crate) fn code(error: &Error) -> ErrorCode {
     }
 }
 
-/// The same, as those are told who ask a coordinator.
+/// Like [`code`], for requests to a group or transaction coordinator.
 pub(crate) fn of_coordinator(error: &Error) -> ErrorCode {
     match error {
-        // Another node has stored something since.
+        // A sequence conflict means that another node has written as the coordinator.
         Error::WrongLastSequence { .. } | Error::NotAvailable | Error::StreamNotFound | Error::Moving => {
             ErrorCode::NOT_COORDINATOR
         }

@@ -1,4 +1,4 @@
-//! What is done to the stream of a partition by the node that leads it, whichever node is asked.
+//! Commands that any node sends to a partition's leader, to delete or reconfigure its stream.
 
 use std::hash::BuildHasher as _;
 
@@ -21,18 +21,18 @@ pub(crate) enum Order {
     Change(Change),
 }
 
-/// How a stream is to be set up from now on.
+/// A change to a partition stream's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// Settings that are not named are as by default.
+    /// Resets all settings that are not listed to their defaults.
     pub(crate) is_whole: bool,
-    /// `None`: as by default.
+    /// A value of `None` restores the default.
     pub(crate) settings: Vec<(String, Option<String>)>,
-    /// So many partitions, which are more than before; 0: as many.
+    /// The new, larger partition count; 0 leaves it unchanged.
     pub(crate) partitions: u32,
 }
 
-/// One change of a stream at a time, so that none takes another one back. Streams share a few turns.
+/// Striped locks that serialize changes to a stream, so that no update is lost.
 pub(crate) struct Turns([Mutex<()>; 64]);
 
 impl Default for Turns {
@@ -52,7 +52,7 @@ const DELETE: u8 = 0;
 const CHANGE: u8 = 1;
 
 impl Order {
-    /// Has the order carried out. `mark`: of the topic that the stream has to belong to.
+    /// Runs the command on the stream's leader. The stream must belong to the topic incarnation `mark`.
     pub(crate) async fn give(
         &self,
         store: &Topics,
@@ -76,7 +76,7 @@ impl Order {
         }
     }
 
-    /// The same on the node that leads the stream.
+    /// Executes the command on this node, which leads the stream.
     pub(crate) async fn carry_out(
         &self,
         store: &Topics,
@@ -137,10 +137,10 @@ impl Order {
 }
 
 impl Change {
-    /// What a stream is configured with after the change.
+    /// Returns the configuration after the change.
     ///
     /// # Errors
-    /// Why it can not be had.
+    /// A setting or the partition count is invalid.
     pub(crate) fn apply(&self, config: &StreamConfig) -> Result<StreamConfig, Refused> {
         let mut config = config.clone();
         if self.is_whole {
@@ -151,7 +151,7 @@ impl Change {
             taken.map_err(|why| (ErrorCode::INVALID_CONFIG, why))?;
         }
         if config.metadata.contains_key(MARK_KEY) {
-            // It follows from the topic's age again.
+            // Reset it, so that it is derived again from the retention time.
             config.duplicate_window_ns = 0;
         }
         if self.partitions > 0 {

@@ -18,15 +18,15 @@ use crate::scope::Scope;
 use crate::settings;
 use crate::topic::Topic;
 
-/// The least time between catch-ups that refused messages cause.
+/// Minimum interval between the registry catch-ups that refused messages trigger.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 const ID_HEADERS: [&[u8]; 2] = [b"__key_schema_id", b"__value_schema_id"];
 
-/// For the key and the value.
+/// The expected schemas of the key and of the value.
 #[derive(Clone)]
 struct Rules([Option<Expectation>; 2]);
 
-/// The schema IDs of a key and a value. The outer `None`: it is null or not validated.
+/// The schema IDs of a key and a value. The outer `None` means null or not validated; the inner one, no valid ID.
 type Ids = [Option<Option<SchemaId>>; 2];
 
 impl Rules {

@@ -13,11 +13,11 @@ use crate::topic::{self, Topic, TopicId};
 pub struct Scope<'a> {
     pub(crate) store: &'a Topics,
     pub(crate) principal: &'a Principal,
-    /// The account has streams. Otherwise what it stored earlier is out of reach too.
+    /// Whether streams are enabled for the account. If not, its existing topics are inaccessible too.
     pub(crate) is_enabled: bool,
 }
 
-/// What a user may do with a topic.
+/// A permission check on a topic.
 type May = fn(&Topic, &Principal) -> bool;
 
 impl Scope<'_> {
@@ -29,12 +29,12 @@ impl Scope<'_> {
         &self.principal.account().name
     }
 
-    /// A handle for the other operations, which check permissions.
+    /// Looks up a topic without checking permissions; the operations on it do that.
     pub fn topic(&self, name: &str) -> Option<Topic> {
         Topic::find(&self.store.streams, self.account(), name)
     }
 
-    /// The topic and the partition that a stream is. Like [`topic`](Self::topic), it checks no permission.
+    /// The topic and partition number of a stream. Like [`topic`](Self::topic), it checks no permission.
     pub fn topic_of(&self, stream: &StreamRef) -> Option<(Topic, i32)> {
         let (name, partition) = topic::partition_of(stream.name())?;
         let topic = self.topic(&name)?;
@@ -42,14 +42,14 @@ impl Scope<'_> {
         Some((topic, partition))
     }
 
-    /// The topic of that id, if the client may see it.
+    /// Looks up a topic by ID, if the client may see it.
     pub fn topic_by_id(&self, id: &TopicId) -> Option<Topic> {
         let stream = self.store.streams.by_id(topic::first_of(id))?;
         self.topic(&topic::topic_of(stream.name())?)
             .filter(|topic| topic.id == *id && self.may_see(topic))
     }
 
-    /// All that the client may see. What others have made just now is there for whoever asks again.
+    /// All topics that the client may see, from this node's metadata. It may miss one that another node has just created.
     pub fn topics(&self) -> Vec<Topic> {
         let all = self
             .store
@@ -70,7 +70,7 @@ impl Scope<'_> {
         self.may(topic, Topic::may_see)
     }
 
-    /// The stream of a partition.
+    /// The stream of a partition, after checking a permission.
     pub fn partition(&self, topic: Option<&Topic>, partition: i32, may: May) -> Result<StreamRef, ErrorCode> {
         let topic = topic.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         if !self.may(topic, may) {
@@ -80,7 +80,8 @@ impl Scope<'_> {
         stream.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
     }
 
-    /// A partition that the client may read and this node leads: another replica may be behind what the client has seen.
+    /// A partition that the client may read and that this node leads. A follower could be behind what the client has already
+    /// seen.
     pub(crate) fn led(&self, topic: Option<&Topic>, partition: i32) -> Result<(StreamRef, Ends), ErrorCode> {
         let stream = self.partition(topic, partition, Topic::may_read)?;
         if self.store.streams.place_of(&stream) != Place::Here {
@@ -90,7 +91,7 @@ impl Scope<'_> {
         Ok((stream, ends.map_err(|error| code(&error))?))
     }
 
-    /// The same with all that was acknowledged, whoever led when it was.
+    /// Like [`led_partition`](Self::led_partition), after catching up with everything that any earlier leader acknowledged.
     pub(crate) async fn caught_up(
         &self,
         topic: Option<&Topic>,

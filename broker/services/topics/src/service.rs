@@ -18,7 +18,7 @@ use crate::{groups, transactions};
 
 const TRANSACTIONS_EVERY: Duration = Duration::from_secs(1);
 const MAINTENANCE_EVERY: Duration = Duration::from_secs(5);
-/// How far another node's clock is assumed to be ahead at most.
+/// Assumed upper bound on how far another node's clock is ahead.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ pub struct Options {
     pub max_transaction_ms: u64,
     /// Session timeout of KIP-848 group members.
     pub session_timeout_ms: u64,
-    /// Bounds of the session timeout that a classic group member asks for.
+    /// Bounds on the session timeout that a classic group member may request.
     pub min_session_ms: u64,
     pub max_session_ms: u64,
     /// Default retention of new topics; 0: unlimited.
@@ -49,7 +49,7 @@ pub struct Counts {
     pub bytes_in: AtomicU64,
     /// Records that could not be converted for other protocols.
     pub unreadable: AtomicU64,
-    /// Transactions.
+    /// Committed and aborted transactions.
     pub committed: AtomicU64,
     pub aborted: AtomicU64,
     /// Records that compaction removed.
@@ -60,7 +60,7 @@ pub fn count(counter: &AtomicU64, more: u64) {
     counter.fetch_add(more, Ordering::Relaxed);
 }
 
-/// A node's ID among brokers, which has 31 bits instead of 64. A standalone node has no ID yet, and will be the first.
+/// Folds a 64-bit node ID into a 31-bit Kafka broker ID. A standalone node has no ID yet, and counts as node 1.
 pub fn broker_id(node: u64) -> i32 {
     ((node.max(1) ^ (node >> 32)) & i32::MAX as u64) as i32
 }
@@ -107,7 +107,7 @@ impl Topics {
         })
     }
 
-    /// Notes that this node validates a produced batch. Once format 5 is active, all nodes do.
+    /// Records when this node first validated a produced batch under format 5, from which point all nodes validate.
     pub(crate) fn note_validation(&self, now_ms: i64) {
         if self.validated_since_ms.get().is_none() && self.streams.load_level() >= 5 {
             let skew_ms = if self.streams.is_clustered() {
@@ -196,7 +196,7 @@ impl Topics {
     }
 }
 
-/// Keeps a slow job from delaying the others.
+/// Spawns `job` unless its previous run is still going, so that a slow job does not delay the others.
 fn start_unless_running(running: &mut JoinSet<()>, job: impl Future<Output = ()> + Send + 'static) {
     running.try_join_next();
     if running.is_empty() {

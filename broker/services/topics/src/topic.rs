@@ -1,11 +1,12 @@
-//! What topics and partitions are called as streams.
+//! Maps topics and partitions to stream names.
 //!
-//! Partition 0 of the topic `a.b` is the stream `a=b`, partition 3 is `a=b:3`: Kafka allows neither sign in topics, and no stream has a
-//! dot in its name. So each stream whose name has no other signs than a topic may have is a topic as well, of one partition unless its
-//! metadata says otherwise. These names are stored, as is the metadata.
+//! Partition 0 of topic `a.b` is the stream `a=b`, and partition 3 is `a=b:3`. Kafka allows neither `=` nor `:` in topic names,
+//! and stream names cannot contain dots. Any stream whose name maps to a valid topic name is therefore also a topic, with one
+//! partition unless its metadata says otherwise. These names and the metadata are part of the stored format.
 //!
-//! The first partition is the topic: it is made first and deleted first, and says how many there are. The others have the same mark, so
-//! that what is left of a topic is not taken for part of one that is made under its name.
+//! Partition 0 represents the topic: it is created first and deleted first, and holds the partition count. All partitions share
+//! a random incarnation marker (the *mark*), so that leftovers of a deleted topic are not mistaken for partitions of a new one
+//! with the same name.
 
 use std::sync::Arc;
 
@@ -17,23 +18,23 @@ use mainstem_streams::{CAPTURES_KEY, StreamRef, Streams};
 
 use crate::routes::rules::{self, FROM};
 
-/// Says in the metadata of partition 0 how many there are.
+/// The metadata key of the partition count, on partition 0.
 pub(crate) const PARTITIONS_KEY: &str = "mainstem.partitions";
-/// The mark in the metadata of all partitions of one topic.
+/// The metadata key of the incarnation marker that all partitions of a topic share.
 pub const MARK_KEY: &str = mainstem_streams::TOPIC_KEY;
 
-/// Longest name of a topic, as with Kafka.
+/// Maximum length of a topic name, as in Kafka.
 const MAX_NAME_BYTES: usize = 249;
-/// So that the name of each partition's stream is one.
+/// Keeps every partition's stream name within the length limit.
 pub(crate) const MAX_PARTITIONS: u32 = 10_000;
 
-/// A topic may be called so.
+/// Whether `topic` is a valid topic name.
 pub fn is_valid(topic: &str) -> bool {
     let is_sign = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     !matches!(topic, "" | "." | "..") && topic.len() <= MAX_NAME_BYTES && topic.bytes().all(is_sign)
 }
 
-/// The stream of a partition.
+/// The stream name of a partition.
 pub fn stream_of(topic: &str, partition: u32) -> String {
     let name = topic.replace('.', "=");
     match partition {
@@ -42,19 +43,19 @@ pub fn stream_of(topic: &str, partition: u32) -> String {
     }
 }
 
-/// The topic whose first partition is the stream of that name; `None`: there is none.
+/// The topic whose partition 0 has this stream name, if any.
 pub(crate) fn topic_of(stream: &str) -> Option<String> {
     let topic = stream.replace('=', ".");
     (!stream.contains('.') && is_valid(&topic)).then_some(topic)
 }
 
-/// The topic and the partition that a stream is.
+/// The topic name and partition number for a stream name.
 pub fn partition_of(stream: &str) -> Option<(String, i32)> {
     let (first, partition) = stream.split_once(':').unwrap_or((stream, "0"));
     Some((topic_of(first)?, partition.parse().ok()?))
 }
 
-/// A word, and the number of the first partition's stream, which is never used again.
+/// A topic's UUID: the bytes of "mainstem", then the stream ID of partition 0, which is never reused.
 pub type TopicId = [u8; 16];
 
 fn id_of(first: StreamId) -> TopicId {
@@ -65,13 +66,13 @@ pub(crate) fn first_of(id: &TopicId) -> StreamId {
     StreamId(u128::from_be_bytes(*id) as u64)
 }
 
-/// A topic that is there.
+/// An existing topic.
 #[derive(Clone)]
 pub struct Topic {
     pub name: String,
     pub id: TopicId,
     pub partitions: u32,
-    /// Of its first partition.
+    /// The configuration of partition 0.
     pub config: Arc<StreamConfig>,
 }
 
@@ -86,7 +87,7 @@ impl Topic {
         })
     }
 
-    /// A topic, as far as this node has heard.
+    /// Looks up a topic in this node's metadata.
     pub(crate) fn find(streams: &Streams, account: &str, name: &str) -> Option<Self> {
         let config = match is_valid(name) {
             true => streams.config(account, &stream_of(name, 0)),
@@ -100,7 +101,7 @@ impl Topic {
         })
     }
 
-    /// The stream of one of its partitions; `None`: there is none, or not yet.
+    /// The stream of a partition; `None` if it is out of range or not created yet.
     pub(crate) fn partition(&self, streams: &Streams, account: &str, partition: i32) -> Option<StreamRef> {
         let partition = u32::try_from(partition)
             .ok()
@@ -116,17 +117,18 @@ impl Topic {
         }
     }
 
-    /// What its partitions have in common; `None`: it was not made as a topic.
+    /// The incarnation marker of the topic's partitions; `None` for a stream that was not created as a topic.
     pub(crate) fn mark(&self) -> Option<&str> {
         mark(&self.config)
     }
 
-    /// It was created as a topic, not as a stream.
+    /// Whether it was created as a topic rather than as a plain stream.
     pub fn is_own(&self) -> bool {
         self.config.metadata.contains_key(CAPTURES_KEY)
     }
 
-    /// What records that are produced to it have as their subject; `None`: the stream has several, and a record has none.
+    /// The subject of records produced to the topic. `None` if the stream captures several subjects, since a record cannot
+    /// choose one.
     pub fn subject(&self) -> Option<Vec<u8>> {
         match &*self.config.subjects {
             [] => Some(subject_of(&self.name)),
@@ -135,7 +137,7 @@ impl Topic {
         }
     }
 
-    /// The client may know of it.
+    /// Whether the principal may see that the topic exists.
     pub fn may_see(&self, principal: &Principal) -> bool {
         self.may_read(principal) || self.may_write(principal)
     }
@@ -147,7 +149,8 @@ impl Topic {
         })
     }
 
-    /// Whether the principal may receive every subject of the topic. A group shares its offsets, so its members must all see the same.
+    /// Whether the principal may receive every subject of the topic. A group shares its offsets, so its members must all see the
+    /// same records.
     pub fn may_read(&self, principal: &Principal) -> bool {
         let subjects = &self.config.subjects;
         let has_own_subject = self.is_own() || subjects.is_empty();
@@ -162,19 +165,18 @@ impl Topic {
     }
 }
 
-/// The topic's mark in the configuration of a partition.
+/// The topic's incarnation marker in a partition's configuration.
 pub(crate) fn mark(config: &StreamConfig) -> Option<&str> {
     config.metadata.get(MARK_KEY).map(|mark| &**mark)
 }
 
-/// How many partitions a topic has, by the configuration of its first one.
+/// A topic's partition count, from the configuration of partition 0.
 pub fn partitions_of(config: &StreamConfig) -> u32 {
     let count = config.metadata.get(PARTITIONS_KEY);
     let count = count.and_then(|count| count.parse().ok()).unwrap_or(1);
     count.clamp(1, MAX_PARTITIONS)
 }
 
-/// The subject of a topic.
 pub(crate) fn subject_of(topic: &str) -> Vec<u8> {
     let mut subject = Vec::with_capacity(topic.len());
     address::dotted_to_subject(topic.as_bytes(), &mut subject);

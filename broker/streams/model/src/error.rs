@@ -1,10 +1,11 @@
-//! What can go wrong, one variant a kind that clients can tell apart. A front gives them its protocol's codes.
+//! The stream service's errors, with one variant for each case that clients can distinguish. Frontends map them to their
+//! protocol's codes.
 
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a stream's store does not take a message.
+/// The limit because of which a stream refuses to store a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum StoreRefusal {
     #[error("maximum messages exceeded")]
@@ -17,7 +18,7 @@ pub enum StoreRefusal {
     TooLarge,
 }
 
-/// Why a counter stream does not take a message. The numbers are stored in the log.
+/// The reason that a counter stream refuses a message. The discriminants are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum CounterRefusal {
     #[error("message counter increment is missing")]
@@ -30,7 +31,7 @@ pub enum CounterRefusal {
     Broken = 3,
 }
 
-/// Why a stream does not take what a writer sends.
+/// The reason that a stream refuses a record or marker of an idempotent or transactional producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum WriterRefusal {
     #[error("producer was fenced by a newer producer")]
@@ -43,8 +44,8 @@ pub enum WriterRefusal {
     TooMuch,
 }
 
-/// Why something was refused. The number after a variant is nats-server's `err_code`. Errors go from node to node by the
-/// names of their variants: a node does not know those of a newer one, and says [`NotAvailable`](Error::NotAvailable).
+/// An error of a stream or consumer operation. The number on each variant is nats-server's `err_code`. Errors are sent between
+/// nodes by variant name; an older node reports an unknown one as [`NotAvailable`](Error::NotAvailable).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Error {
     /// 10052
@@ -98,20 +99,20 @@ pub enum Error {
     /// 10039
     #[error("streams are disabled for this account")]
     AccountDisabled,
-    /// 10008: not now, and what was asked for did not take effect.
+    /// 10008: a temporary failure; the request had no effect.
     #[error("JetStream system temporarily unavailable")]
     NotAvailable,
-    /// The stream is on its way to another group, and what was asked for did not take effect in this one: it is asked for there.
-    /// 10008, where a client gets to see it.
+    /// The stream is moving to another group. The request had no effect here, and is retried there. 10008 if it reaches a
+    /// client.
     #[error("the stream is being moved")]
     Moving,
-    /// 10008: the node was removed from the cluster, and its number is not used again.
+    /// 10008: the node was removed from the cluster, and its ID cannot be reused.
     #[error("the node is no longer a member of the cluster")]
     NodeGone,
-    /// 10008: the node was started later than this already, with the same number: its folder is an older one.
+    /// 10008: the cluster has seen a later start of this node ID, so the data directory is an outdated copy.
     #[error("the node's data directory was rolled back")]
     NodeRolledBack,
-    /// What was asked for may still take effect. Clients of NATS get no answer then.
+    /// The request may still take effect. NATS clients get no response.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
     /// 10109
@@ -148,7 +149,7 @@ pub enum Error {
     /// 10169 to 10172
     #[error(transparent)]
     Counter(CounterRefusal),
-    /// 10077: the disk or what is on it.
+    /// 10077: an I/O error or corrupt data.
     #[error("{0}")]
     StoreBroken(Cow<'static, str>),
     /// 10167
@@ -310,7 +311,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// A copy has returned to a stream that it has passed, and is dropped.
+    /// The refusal for a copy that returns to a stream that it has already passed through.
     pub const IN_CYCLE: Self = Self::Api {
         status: 400,
         code: 10077,

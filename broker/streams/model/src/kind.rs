@@ -17,7 +17,7 @@ pub enum StreamKind {
 }
 
 impl StreamKind {
-    /// `has_topic_key`: the stream's metadata contains [`TOPIC_KEY`].
+    /// Classifies a stream. `has_topic_key`: its metadata contains [`TOPIC_KEY`].
     pub fn of(name: &str, has_topic_key: bool) -> Self {
         Self::of_reserved_name(name).unwrap_or(if has_topic_key {
             Self::Partition
@@ -26,7 +26,7 @@ impl StreamKind {
         })
     }
 
-    /// `None` if the name alone does not decide: the stream is plain or a partition.
+    /// Classifies a stream by name. `None` if the name alone does not decide: the stream is plain or a partition.
     pub fn of_reserved_name(name: &str) -> Option<Self> {
         if name.starts_with(QUEUE_PREFIX) {
             return Some(Self::Queue);

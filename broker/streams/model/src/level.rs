@@ -1,7 +1,7 @@
 //! Format versions, and the tokens that commands of a newer format require.
 
-/// The newest formats that this node understands. It grows with each kind of command that earlier ones would not: to them it
-/// would be an entry that stops the group.
+/// The newest format version that this build supports. Raise it with each new kind of command, since an unknown command stops
+/// the group on an older node.
 pub const LEVEL: u32 = 6;
 
 /// Proof that format version `N`, or a later one, is active.

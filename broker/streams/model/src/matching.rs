@@ -1,4 +1,4 @@
-//! Filters of consumers and requests: which subjects match.
+//! Subject filter sets for consumers and requests.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -8,10 +8,10 @@ use mainstem_core::interest::{Trie, Value};
 use mainstem_core::subject::is_insertable;
 pub use mainstem_core::subject::{collide, is_literal, is_subset, is_valid_filter, is_valid_literal, tokens};
 
-/// Larger sets are indexed.
+/// Sets with more filters than this are indexed in a trie.
 const MAX_LINEAR: usize = 16;
 
-/// A set of filters, of which one has to match. Empty, or with `>`: everything matches.
+/// A set of filters, any of which may match. An empty set, or one with `>`, matches everything.
 #[derive(Clone, Default)]
 pub struct Filters {
     filters: Box<[Bytes]>,
@@ -75,7 +75,7 @@ impl Filters {
         }
     }
 
-    /// Everything matches.
+    /// Whether every subject matches.
     #[inline]
     pub fn is_all(&self) -> bool {
         self.filters.is_empty()
@@ -86,7 +86,7 @@ impl Filters {
         self.filters.iter().map(|filter| &filter[..])
     }
 
-    /// The one subject that matches, if there is no other.
+    /// The only matching subject, if the set is a single literal.
     #[inline]
     pub fn literal(&self) -> Option<&[u8]> {
         match &*self.filters {
@@ -95,7 +95,7 @@ impl Filters {
         }
     }
 
-    /// Some subjects match, and they are named.
+    /// Whether the set is non-empty and has no wildcards.
     #[inline]
     pub fn are_literal(&self) -> bool {
         !self.is_all() && self.iter().all(is_literal)
@@ -128,17 +128,17 @@ pub fn matches(subject: &[u8], filter: &[u8]) -> bool {
     subject.next().is_none()
 }
 
-/// Some token is a wildcard.
+/// Whether any token is a wildcard.
 pub fn has_wildcard(filter: &str) -> bool {
     !is_literal(filter.as_bytes())
 }
 
-/// Some subject is matched by both filters.
+/// Whether some subject matches both filters.
 pub fn overlap(one: &str, other: &str) -> bool {
     collide(one.as_bytes(), other.as_bytes())
 }
 
-/// What all subjects that match a filter begin with: its tokens before the first wildcard.
+/// The common prefix of all subjects that match a filter: its tokens before the first wildcard.
 #[inline]
 pub fn literal_prefix(filter: &[u8]) -> &[u8] {
     let mut end = 0;

@@ -1,4 +1,4 @@
-//! Questions to the service, and their answers.
+//! Request and response types of the stream service.
 
 use std::sync::Arc;
 
@@ -7,117 +7,116 @@ use mainstem_core::auth::Reader;
 
 use crate::config::{ConsumerConfig, StreamConfig};
 
-/// What is wanted of a stream's details.
+/// Optional details of a stream info request.
 #[derive(Clone, Debug, Default)]
 pub struct InfoOptions {
-    /// List the sequences that were removed between the first and the last.
+    /// List the deleted sequences between the first and the last message.
     pub deleted_details: bool,
-    /// List the subjects that match, with their counts.
+    /// List the subjects that match this filter, with their message counts.
     pub subjects_filter: Option<Box<str>>,
-    /// Subjects to skip.
+    /// Number of subjects to skip.
     pub offset: usize,
-    /// The list omits the subjects that it may not read.
+    /// The requester's permissions. Subjects that it may not read are omitted.
     pub reader: Reader,
 }
 
-/// A stream and what it holds.
+/// A stream's configuration and state.
 #[derive(Clone, Debug)]
 pub struct StreamInfo {
     pub config: StreamConfig,
     /// Nanoseconds since the Unix epoch.
     pub created_ns: u64,
     pub state: StreamSummary,
-    /// Pages of subjects: as asked for.
+    /// Subjects with their message counts, if requested.
     pub subjects: Option<Page<(Box<str>, u64)>>,
-    /// Sequences that were removed between the first and the last: as asked for.
+    /// Deleted sequences between the first and the last message, if requested.
     pub deleted: Option<Vec<u64>>,
-    /// Where it is; `None`: the node is alone.
+    /// `None` on a standalone node.
     pub cluster: Option<ClusterInfo>,
 }
 
-/// Which nodes hold something, and who leads.
+/// The leader and replicas of a stream's or consumer's group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterInfo {
     /// The cluster's name.
     pub name: Box<str>,
     /// The name of the group that holds it, see `GroupInfo`.
     pub group: Box<str>,
-    /// The node that leads; `None`: nobody, as far as is known.
+    /// The leader's node name, or `None` if no leader is known.
     pub leader: Option<Box<str>>,
-    /// Since when this node leads, nanoseconds since the Unix epoch; 0: another one does.
+    /// Time at which this node became the leader, in nanoseconds since the Unix epoch; 0 if it is not the leader.
     pub leader_since_ns: u64,
-    /// The others.
+    /// All members except the leader.
     pub replicas: Vec<Replica>,
 }
 
-/// A node that holds something and does not lead.
+/// The status of a follower.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replica {
     pub node: u64,
     pub name: Box<str>,
-    /// It can not be reached from here.
+    /// The node is unreachable from this one.
     pub offline: bool,
-    /// It has all that is committed; where another node leads: it can be reached.
+    /// The follower has all committed entries. Only the leader knows that; other nodes report whether it is reachable.
     pub current: bool,
-    /// Committed entries that it does not have, where this node leads.
+    /// Committed entries that the follower lacks; 0 unless this node is the leader.
     pub lag: u64,
 }
 
-/// What a stream holds.
+/// A stream's counts and sequence range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamSummary {
     pub msgs: u64,
     pub bytes: u64,
     pub first_seq: u64,
-    /// 0: there is none.
+    /// 0 if the stream is empty.
     pub first_ts_ns: u64,
     pub last_seq: u64,
-    /// 0: there is none.
+    /// 0 if the stream never had a message.
     pub last_ts_ns: u64,
     pub num_subjects: u64,
     pub num_deleted: u64,
     pub consumers: usize,
 }
 
-/// A part of a list.
+/// One page of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page<T> {
     pub items: Vec<T>,
-    /// Items of the whole list.
+    /// Length of the whole list.
     pub total: usize,
-    /// Items that were skipped.
+    /// Index of the page's first item in the whole list.
     pub offset: usize,
 }
 
-/// What to remove from a stream.
+/// Selects the messages that a purge removes.
 #[derive(Clone, Debug, Default)]
 pub struct PurgeOptions {
-    /// Only messages whose subject matches; none: all.
+    /// Remove only messages whose subject matches.
     pub filter: Option<Box<str>>,
-    /// Only messages below this sequence; 0: all.
+    /// Remove only messages below this sequence; 0 means no bound.
     pub below_seq: u64,
-    /// Keep that many of the newest.
+    /// Keep this many of the newest messages.
     pub keep: u64,
 }
 
-/// Which message is wanted.
+/// Selects a single message to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GetMessage {
     Seq(u64),
     LastBySubject(Box<str>),
-    /// The first at or after `seq` whose subject matches.
+    /// The first message at or after `seq` whose subject matches.
     NextBySubject {
         subject: Box<str>,
         seq: u64,
     },
-    /// The first at or after a time.
+    /// The first message stored at or after a time.
     Since {
         subject: Option<Box<str>>,
         start_ns: u64,
     },
 }
 
-/// A message as it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredMessage {
     pub seq: u64,
@@ -125,37 +124,37 @@ pub struct StoredMessage {
     pub subject: Bytes,
     pub headers: Bytes,
     pub payload: Bytes,
-    /// Sequence of the message that held the subject before it; 0: none, or not asked for.
+    /// Sequence of the previous message in a batch get, or on the same subject when republishing; otherwise 0.
     pub last_seq: u64,
-    /// Messages that match after this one; not asked for: 0.
+    /// In a batch get, the number of matching messages after this one; otherwise 0.
     pub pending: u64,
 }
 
-/// Several messages, each once, however many filters it matches. They are read a piece at a time.
+/// A request for several messages. Each is returned once, however many filters it matches.
 #[derive(Clone, Debug, Default)]
 pub struct GetBatch {
-    /// Filters of which the messages that match are wanted; for `multi_last`, the last of each subject that matches.
+    /// Subject filters; empty matches all subjects.
     pub subjects: Vec<Box<str>>,
-    /// The last message of each subject instead of one after the other.
+    /// Return only the last message of each matching subject.
     pub multi_last: bool,
-    /// First sequence.
+    /// Start sequence.
     pub seq: u64,
-    /// First time, where there is no sequence.
+    /// Start time, used instead of `seq`.
     pub start_ns: Option<u64>,
-    /// Only what was there when this sequence was the last; 0: all.
+    /// With `multi_last`, read the stream as of this sequence; 0 means now.
     pub up_to_seq: u64,
-    /// Only what was there before this time.
+    /// With `multi_last`, consider only messages stored before this time.
     pub up_to_ns: Option<u64>,
-    /// With `multi_last`, more subjects than that are refused, and more filters if some have wildcards; 0: any number, of which the
-    /// positions are kept until they are read.
+    /// With `multi_last`, the maximum number of matching subjects, and of filters if any has a wildcard. 0 means unlimited; all
+    /// positions are then held in memory until they are read.
     pub max_subjects: usize,
-    /// Messages at most; 0: as many as there are.
+    /// Maximum messages; 0 means unlimited.
     pub batch: usize,
-    /// Bytes at most; 0: as many as there are.
+    /// Maximum bytes; 0 means unlimited.
     pub max_bytes: usize,
 }
 
-/// What a request to create a consumer may do.
+/// Whether a consumer request may create a consumer, update one, or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Action {
     #[default]
@@ -164,16 +163,16 @@ pub enum Action {
     Update,
 }
 
-/// A pair of sequences: of the consumer, and of its stream.
+/// A position as a consumer sequence and a stream sequence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SeqInfo {
     pub consumer: u64,
     pub stream: u64,
-    /// When it last moved, nanoseconds since the Unix epoch; 0: never.
+    /// Time at which the position last advanced, in nanoseconds since the Unix epoch; 0 if never.
     pub last_active_ns: u64,
 }
 
-/// A consumer and where it is.
+/// A consumer's configuration and delivery state.
 #[derive(Clone, Debug)]
 pub struct ConsumerInfo {
     pub stream: Arc<str>,
@@ -185,27 +184,27 @@ pub struct ConsumerInfo {
     pub num_ack_pending: usize,
     pub num_redelivered: usize,
     pub num_waiting: usize,
-    /// Messages that came back, and wait to be delivered again.
+    /// Requeued messages that wait for redelivery.
     pub num_returned: usize,
-    /// Inboxes that wait for messages or have some, where deliveries have owners; one may be there twice.
+    /// If deliveries have owners, the inboxes that wait for messages or hold some. May contain duplicates.
     pub readers: Vec<Bytes>,
     pub num_pending: u64,
-    /// A push consumer whose deliver subject somebody subscribes to.
+    /// This is a push consumer, and its deliver subject has a subscriber.
     pub push_bound: bool,
     pub pinned: Option<PinnedClient>,
-    /// Where it is; `None`: the node is alone.
+    /// `None` on a standalone node.
     pub cluster: Option<ClusterInfo>,
 }
 
-/// What an account may use. -1: no limit.
+/// An account's stream limits; -1 means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccountLimits {
-    /// Otherwise the account can neither create streams nor store messages. It can still read and delete what it has.
+    /// If false, the account can neither create streams nor store messages. It can still read and delete its data.
     pub enabled: bool,
     pub max_memory_bytes: i64,
     pub max_store_bytes: i64,
     pub max_streams: i64,
-    /// Consumers of one stream.
+    /// Maximum consumers per stream.
     pub max_consumers: i64,
     /// Largest `max_ack_pending` of a consumer.
     pub max_ack_pending: i64,
@@ -213,7 +212,7 @@ pub struct AccountLimits {
     pub memory_max_stream_bytes: i64,
     /// Largest `max_bytes` of a file stream.
     pub store_max_stream_bytes: i64,
-    /// Streams have to set `max_bytes`.
+    /// Streams must set `max_bytes`.
     pub max_bytes_required: bool,
 }
 
@@ -233,12 +232,12 @@ impl Default for AccountLimits {
     }
 }
 
-/// What an account uses, and what it may use.
+/// An account's usage and limits.
 #[derive(Clone, Debug, Default)]
 pub struct AccountInfo {
     pub memory_bytes: u64,
     pub store_bytes: u64,
-    /// `max_bytes` of its streams added up.
+    /// Sum of `max_bytes` over the account's memory streams.
     pub reserved_memory_bytes: u64,
     pub reserved_store_bytes: u64,
     pub streams: usize,
@@ -246,30 +245,30 @@ pub struct AccountInfo {
     pub limits: AccountLimits,
 }
 
-/// What a client that pulls asks for.
+/// A client's request for messages from a pull consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PullRequest {
-    /// Messages; 0 counts as 1.
+    /// Maximum messages; 0 counts as 1.
     pub batch: u64,
-    /// How long the request waits; 0: no end, or not at all with `no_wait`.
+    /// Time until the request expires. With 0 it never does, or ends at once if `no_wait` is set.
     pub expires_ns: u64,
     pub no_wait: bool,
-    /// Bytes; 0: no limit.
+    /// 0 means unlimited.
     pub max_bytes: u64,
-    /// 0: none.
+    /// 0 disables heartbeats.
     pub idle_heartbeat_ns: u64,
-    /// Where the messages go.
+    /// The inbox to deliver to.
     pub reply: Bytes,
-    /// Who asks, in the front's own form: it comes back where there is no such consumer.
+    /// Identifies the client, in the frontend's own encoding. It is handed back if the consumer does not exist.
     pub asker: Bytes,
-    /// Counts where deliveries have [owners](crate::config::OWNED_KEY).
+    /// Used only if deliveries have [owners](crate::OWNED_KEY).
     pub window: Option<Window>,
     pub priority: Option<Box<PullPriority>>,
     /// The request is only a batch size, so it cannot name a priority group.
     pub is_bare: bool,
 }
 
-/// A pull request's place in a priority group, as the client sent it.
+/// A pull request's priority group parameters, as the client sent them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PullPriority {
     pub group: String,
@@ -279,7 +278,7 @@ pub struct PullPriority {
     pub priority: i64,
 }
 
-/// The client that gets all messages of a consumer.
+/// The client that a consumer is pinned to, which gets all its messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PinnedClient {
     pub id: Arc<str>,
@@ -287,56 +286,55 @@ pub struct PinnedClient {
     pub since_ns: u64,
 }
 
-/// How much a reader takes in all. Its request adds to the one that stands for its inbox, up to this: who does not know what
-/// became of earlier ones may ask again.
+/// A reader's absolute credit. The request tops up the one waiting for the same inbox to this amount, so repeating it is
+/// idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// The consumer's sequence of the last delivery that came to it.
+    /// Consumer sequence of the last delivery that the reader received.
     pub seen: u64,
-    /// Messages that it takes behind that one.
-    /// 0 withdraws the reader's request, and requeues what was sent to it after `seen`.
+    /// Number of messages that the reader accepts after `seen`. 0 withdraws its request, and requeues what was sent to it after
+    /// `seen`.
     pub room: u64,
 }
 
-/// What a client says about a message that it got.
+/// The type of an acknowledgement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AckKind {
     Ack,
-    /// Nothing that is known: it is confirmed, and changes nothing.
+    /// An unrecognized type. It is confirmed, and has no effect.
     Unknown,
-    /// Deliver it again, after a delay.
+    /// Redeliver the message after a delay.
     Nak {
         delay_ns: u64,
     },
-    /// Deliver it again: it has reached no client. Where deliveries have [owners](crate::config::OWNED_KEY), this one does not count.
+    /// Requeue a message that reached no client. If deliveries have [owners](crate::OWNED_KEY), this delivery is not counted.
     Unseen,
-    /// Still at work: the time to acknowledge begins anew.
+    /// Still in progress: restarts the acknowledgement timer.
     Progress,
-    /// Never deliver it again.
+    /// Never redeliver the message.
     Term {
         reason: String,
     },
-    /// Acknowledged; and a request for more, with the acknowledgement's reply subject.
+    /// Acknowledge, and request more messages on the acknowledgement's reply subject.
     Next(PullRequest),
 }
 
-/// What a client said to a consumer.
+/// A pull request or acknowledgement from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Said {
     Pull(PullRequest),
     Ack(Ack),
 }
 
-/// An acknowledgement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ack {
     pub kind: AckKind,
     pub stream_seq: u64,
     pub consumer_seq: u64,
-    /// How often the message had been delivered.
+    /// The message's delivery count.
     pub delivered: u64,
-    /// Where a confirmation is awaited, after commit.
+    /// Subject on which to confirm the acknowledgement once it is committed.
     pub reply: Option<Bytes>,
-    /// As [`PullRequest::asker`]; of no meaning without a reply.
+    /// As [`PullRequest::requester`]; used only with `reply`.
     pub asker: Bytes,
 }

@@ -1,4 +1,4 @@
-//! What an account uses of streams, and what it may use.
+//! An account's stream storage usage and limits.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use crate::config::Storage;
 use crate::types::AccountLimits;
 
-/// The bytes that an account's streams hold. Counted when streams change, so it may lag by a few entries.
+/// Bytes stored in an account's streams. Updated when streams change, so it may lag by a few entries.
 #[derive(Debug)]
 pub(crate) struct AccountUsage {
     is_enabled: AtomicBool,
@@ -57,7 +57,7 @@ impl AccountUsage {
         self.held(storage).load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// `more` bytes of this storage would be more than the account may have.
+    /// Whether storing `extra_bytes` more would exceed the account's limit for this storage type.
     pub(crate) fn is_over(&self, storage: Storage, more: usize) -> bool {
         let limit = match storage {
             Storage::Memory => &self.max_memory_bytes,

@@ -1,25 +1,26 @@
-//! Time, passed in.
+//! An injectable clock, and its system implementation.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Completes when it is time.
+/// A future that completes at a deadline.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The time as the service sees it.
+/// The stream service's source of time.
 pub trait Clock: Send + Sync + 'static {
     /// Nanoseconds since the Unix epoch, for timestamps. May jump.
     fn wall_ns(&self) -> u64;
-    /// Nanoseconds since some moment, for timers. Never goes back.
+    /// Monotonic nanoseconds since an arbitrary origin, for timers.
     fn steady_ns(&self) -> u64;
     /// Completes when [`steady_ns`](Clock::steady_ns) has reached `steady_ns`.
     fn sleep_until(&self, steady_ns: u64) -> Sleep;
-    /// The same to the microsecond, for the few waits that are shorter than a millisecond or two: each has its price.
+    /// Like [`sleep_until`](Clock::sleep_until), with microsecond precision. Costs system calls, so use it only for waits below
+    /// a millisecond or two.
     fn moment_until(&self, steady_ns: u64) -> Sleep;
 }
 
-/// The system's time. Needs a tokio runtime with timers and IO.
+/// The system clock. Needs a tokio runtime with timers and I/O.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
@@ -69,7 +70,7 @@ impl Clock for SystemClock {
 
 #[cfg(target_os = "linux")]
 mod alarms {
-    //! Timers of the kernel's: tokio's tick once a millisecond.
+    //! High-resolution timers on `timerfd`. Tokio's timers have a resolution of one millisecond.
 
     use std::os::fd::OwnedFd;
     use std::sync::Arc;
@@ -85,7 +86,7 @@ mod alarms {
 
     use super::Sleep;
 
-    /// Timers that are kept for the next ones: making one costs four calls of the system, setting it one.
+    /// Maximum idle timers kept for reuse: creating one costs four system calls, arming it only one.
     const KEPT: usize = 16;
 
     type Timer = AsyncFd<OwnedFd>;
@@ -94,7 +95,7 @@ mod alarms {
     pub struct Alarms(Arc<Mutex<Vec<Timer>>>);
 
     impl Alarms {
-        /// `None`: there is no timer to be had.
+        /// Returns a future that completes after `delay`, or `None` if no timer can be created or armed.
         pub fn after(&self, rest: Duration) -> Option<Sleep> {
             let kept = self.0.lock().pop();
             let timer = match kept {
@@ -114,11 +115,11 @@ mod alarms {
     fn new() -> Option<Timer> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags).ok()?;
-        // SAFETY: an owned descriptor stays open, and is the same one, for as long as it is.
+        // SAFETY: an owned descriptor stays open and unchanged until it is dropped.
         unsafe { AsyncFd::register_with_interest(timer, Interest::READABLE) }.ok()
     }
 
-    /// Without a time it never rings.
+    /// Arms the timer. A zero `delay` disarms it.
     fn set(timer: &Timer, rest: Duration) -> Option<()> {
         let never = Timespec {
             tv_sec: 0,
@@ -135,7 +136,7 @@ mod alarms {
         Some(())
     }
 
-    /// A timer that is set. It goes back when this is dropped.
+    /// An armed timer, which returns to the pool when dropped.
     struct Set {
         timer: Option<Timer>,
         has_rung: bool,
@@ -145,9 +146,9 @@ mod alarms {
     impl Set {
         async fn rung(mut self) {
             let Some(timer) = &self.timer else { return };
-            // An error means that the runtime ends.
+            // An error means that the runtime is shutting down.
             while let Ok(mut ready) = timer.readable().await {
-                // Nothing to read: it rang for who had it before.
+                // If there is nothing to read, the readiness is left over from the timer's previous use.
                 if ready
                     .try_io(|timer| Ok(read(timer.get_ref(), &mut [0; 8])?))
                     .is_ok()

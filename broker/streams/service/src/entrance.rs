@@ -1,4 +1,4 @@
-//! Where publishes to a stream go in.
+//! Directs a stream's publishes to a proposal queue, and redirects them in order when the stream moves.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,21 +8,22 @@ use crossbeam::sync::{ShardedLock, ShardedLockReadGuard};
 
 use crate::proposer::Door;
 
-/// What all entrances of a node share: while one of them changes, nothing is on its way in.
+/// Node-wide lock that publishers hold shared, and that a redirect holds exclusively, so that no publish is being submitted
+/// during it.
 #[derive(Default)]
 pub(crate) struct Gate {
     passing: ShardedLock<()>,
-    /// How often an entrance changed.
+    /// Number of redirects so far.
     changes: AtomicU64,
 }
 
-/// The door that publishes go in by.
+/// A stream's current proposal queue.
 pub(crate) struct Entrance {
     gate: Arc<Gate>,
     door: ArcSwap<Door>,
 }
 
-/// When a door was looked up.
+/// The redirect count at the time of a queue lookup. Detects whether the result may be stale.
 pub(crate) struct Moment<G = Arc<Gate>> {
     gate: G,
     changes: u64,
@@ -30,7 +31,7 @@ pub(crate) struct Moment<G = Arc<Gate>> {
 
 impl Gate {
     fn pass(&self) -> ShardedLockReadGuard<'_, ()> {
-        // Nothing is in the lock that a panic could leave half done.
+        // The lock guards no data, so poisoning is harmless.
         self.passing
             .read()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -45,26 +46,26 @@ impl Entrance {
         }
     }
 
-    /// The door now.
+    /// The current proposal queue, without taking the lock.
     pub(crate) fn door(&self) -> Guard<Arc<Door>> {
         self.door.load()
     }
 
-    /// The door, and when it was the one: it may be another one when publishes are handed over.
+    /// Returns the current proposal queue and the epoch of this lookup. The stream may be redirected before the caller submits.
     pub(crate) fn look(&self) -> (Guard<Arc<Door>>, Moment<&Arc<Gate>>) {
         let _passing = self.gate.pass();
         let (gate, changes) = (&self.gate, self.gate.changes.load(Ordering::SeqCst));
         (self.door(), Moment { gate, changes })
     }
 
-    /// Goes in. Whoever changes the door waits meanwhile: `publish` must not wait.
+    /// Calls `publish` with the current proposal queue. Redirects wait meanwhile, so `publish` must not block.
     pub(crate) fn enter<R>(&self, publish: impl FnOnce(&Door) -> R) -> R {
         let _passing = self.gate.pass();
         publish(&self.door())
     }
 
-    /// Publishes go in by `door` from now on. `hand_over` takes there what waits at the one before; nobody publishes
-    /// meanwhile, so it must not wait.
+    /// Redirects publishes to `proposals`. `transfer` first moves the waiting publishes there; all publishers wait meanwhile, so
+    /// it must not block.
     pub(crate) fn change(&self, door: &Arc<Door>, hand_over: impl FnOnce(&Door)) {
         let _alone = self
             .gate
@@ -91,12 +92,12 @@ impl Moment {
         Arc::ptr_eq(&self.gate, other.gate) && self.changes == other.changes
     }
 
-    /// No entrance changes before the answer is dropped.
+    /// Blocks all redirects until the guard is dropped.
     pub(crate) fn pass(&self) -> ShardedLockReadGuard<'_, ()> {
         self.gate.pass()
     }
 
-    /// No entrance has changed since.
+    /// Whether no stream has been redirected since.
     pub(crate) fn is_now(&self) -> bool {
         self.gate.changes.load(Ordering::SeqCst) == self.changes
     }

@@ -1,4 +1,4 @@
-//! Streams and consumers as fronts hold them.
+//! Handles to streams and consumers, as held by frontends.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::meta::Placed;
 use crate::proposer::Door;
 
-/// A stream that exists. Cheap to clone; outlives the stream, whose publishes are then refused.
+/// Handle to a stream. Cheap to clone. It can outlive the stream, in which case publishes are refused.
 #[derive(Clone)]
 pub struct StreamRef(Arc<Handle>);
 
@@ -24,16 +24,15 @@ struct Handle {
     name: Arc<str>,
     id: StreamId,
     seat: ArcSwap<Seat>,
-    /// The seat's group: asked for with every message.
+    /// Copy of `location.group`, which is read for every message.
     group: AtomicU32,
-    /// It is on its way to another group.
+    /// Whether the stream is moving to another group.
     moving: AtomicBool,
     storage: Storage,
-    /// Publishes are not answered.
     no_ack: AtomicBool,
-    /// Messages may be got directly.
+    /// Whether direct gets are allowed.
     direct: AtomicBool,
-    /// Full, it takes no new ones.
+    /// Whether the discard policy is `New`.
     refuses_new: AtomicBool,
     transform: ArcSwapOption<SubjectTransform>,
     /// Spares other streams a load of `transform` for each message.
@@ -45,17 +44,17 @@ struct Handle {
     /// The configuration, if it allows per-message TTLs or schedules.
     timed: ArcSwapOption<StreamConfig>,
     is_timed: AtomicBool,
-    /// The highest number that was given to a consumer.
+    /// Highest consumer ID assigned so far.
     consumer_ids: AtomicU64,
     usage: Arc<AccountUsage>,
-    /// Of all accounts.
+    /// Usage of the whole node, across all accounts.
     node: Arc<AccountUsage>,
-    /// Where publishes go in. It follows the seat when all that went in before has gone on: what a connection publishes stays
-    /// in its order.
+    /// The queue that publishes are submitted to. After a move, it follows `location` only once earlier publishes have been
+    /// transferred, which preserves each connection's order.
     entrance: Entrance,
 }
 
-/// The data group that holds a stream, and the ways into it.
+/// The data group that holds a stream, with its proposal queue and engine inbox.
 pub(crate) struct Seat {
     pub(crate) group: u32,
     pub(crate) door: Arc<Door>,
@@ -114,17 +113,17 @@ impl StreamRef {
         self.0.id
     }
 
-    /// The data group that holds it.
+    /// The data group that holds the stream.
     pub(crate) fn group(&self) -> u32 {
         self.0.group.load(Ordering::SeqCst)
     }
 
-    /// The group that holds it, and the ways into that.
+    /// The stream's group, with its proposal queue and engine inbox.
     pub(crate) fn seat(&self) -> Arc<Seat> {
         self.0.seat.load_full()
     }
 
-    /// Another group holds it now. Publishes follow when those before them have.
+    /// Records that the stream moved to another group. New publishes are redirected once the earlier ones have been transferred.
     pub(crate) fn move_to(&self, seat: Seat) {
         let group = seat.group;
         self.0.seat.store(Arc::new(seat));
@@ -132,7 +131,7 @@ impl StreamRef {
         self.entrance().door().leave(self.id());
     }
 
-    /// It is on its way to another group, as far as is known here.
+    /// Whether this node knows the stream to be moving to another group.
     pub(crate) fn is_moving(&self) -> bool {
         self.0.moving.load(Ordering::Acquire)
     }
@@ -141,7 +140,7 @@ impl StreamRef {
         self.0.moving.store(moving, Ordering::Release);
     }
 
-    /// Publishes to it are not answered.
+    /// Whether publish acknowledgements are disabled (`no_ack`).
     pub fn is_silent(&self) -> bool {
         self.0.no_ack.load(Ordering::Relaxed)
     }
@@ -170,12 +169,12 @@ impl StreamRef {
         self.is_timed().then(|| self.0.timed.load_full())?
     }
 
-    /// When it is full, it refuses new messages.
+    /// Whether the stream refuses new messages when full, instead of discarding old ones.
     pub fn refuses_new(&self) -> bool {
         self.0.refuses_new.load(Ordering::Relaxed)
     }
 
-    /// So much waits to be written that its publishers are to be held back.
+    /// Whether the proposal queue is so full that publishers should get backpressure.
     pub fn is_full(&self) -> bool {
         self.entrance().door().is_full()
     }
@@ -217,17 +216,17 @@ impl StreamRef {
         &self.0.entrance
     }
 
-    /// Publishes where that is done now. `publish` must not wait.
+    /// Calls `publish` with the stream's current proposal queue. `publish` must not block.
     pub(crate) fn enter<R>(&self, publish: impl FnOnce(&Door) -> R) -> R {
         self.0.entrance.enter(publish)
     }
 
-    /// Publishes go in where the stream is now, behind what `hand_over` takes there: it must not wait.
+    /// Redirects publishes to the stream's current group, after those that `transfer` moves there. `transfer` must not block.
     pub(crate) fn follow_seat(&self, hand_over: impl FnOnce(&Door)) {
         let seat = self.seat();
         self.0.entrance.change(&seat.door, hand_over);
         seat.door.refuse_late();
-        // It moved on meanwhile, and who told its entrance so may have told the one before.
+        // The stream moved again meanwhile, and that move may have notified the old queue, so notify the new one.
         if self.group() != seat.group {
             seat.door.leave(self.id());
         }
@@ -237,12 +236,12 @@ impl StreamRef {
         self.0.seat.load().desk.clone()
     }
 
-    /// Messages may be got directly.
     pub(crate) fn allows_direct(&self) -> bool {
         self.0.direct.load(Ordering::Relaxed)
     }
 
-    /// Why `more` bytes can not be stored, as far as the limits of the account and the node are concerned.
+    /// Returns the error for storing `extra_bytes` more, if the account is disabled or an account or node limit would be
+    /// exceeded.
     pub(crate) fn is_over(&self, more: usize) -> Option<Error> {
         if !self.0.usage.is_enabled() {
             return Some(Error::AccountDisabled);
@@ -256,13 +255,13 @@ impl StreamRef {
             .then_some(Error::InsufficientResources)
     }
 
-    /// A number for a new consumer. `highest`: the highest that one of its consumers has.
+    /// Allocates a consumer ID above `highest`, the highest ID among the stream's existing consumers.
     pub(crate) fn new_consumer_id(&self, highest: u64) -> ConsumerId {
         self.0.consumer_ids.fetch_max(highest, Ordering::Relaxed);
         ConsumerId(self.0.consumer_ids.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    /// Takes over what is remembered of the configuration.
+    /// Updates the settings that the handle caches.
     pub(crate) fn reconfigure(&self, config: &StreamConfig) {
         self.0
             .transform
@@ -294,7 +293,7 @@ impl fmt::Debug for StreamRef {
     }
 }
 
-/// A consumer that somebody uses. Cheap to clone.
+/// Handle to a consumer, by stream and name. Cheap to clone.
 #[derive(Clone)]
 pub struct ConsumerRef(Arc<(StreamRef, Arc<str>)>);
 

@@ -1,4 +1,4 @@
-//! Messages of queues that nobody takes: what a queue does with them, and how they are handed to whoever keeps them.
+//! Queue policies, and the dead letters that the engine passes to the frontend for dead-lettering.
 
 use bytes::Bytes;
 use mainstem_record::Origin;
@@ -6,39 +6,40 @@ use mainstem_record::Origin;
 use crate::engine::{Desk, Key};
 use crate::handle::StreamRef;
 
-/// When messages of a queue are dead: nobody gets them any more. It holds for consumers whose deliveries have
-/// [owners](crate::OWNED_KEY).
+/// A queue's limits and its handling of dead messages. Applies to consumers with [delivery ownership](crate::OWNED_KEY).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueuePolicy {
-    /// A message that waits for longer is dead.
+    /// Ready messages older than this expire.
     pub max_age_ns: Option<u64>,
-    /// So many may wait. The first of them make room.
+    /// Maximum number of ready messages. Beyond it, messages are dropped from the head.
     pub max_msgs: Option<u64>,
-    /// The same in bytes, as they are accounted for.
+    /// Maximum accounted size of the ready messages.
     pub max_bytes: Option<u64>,
-    /// So often a message is delivered.
+    /// Maximum deliveries per message.
     pub max_deliver: Option<u64>,
-    /// Dead messages leave the queue when [`Outlet::dead_letters`](crate::Outlet::dead_letters) has settled them; else at once.
+    /// If set, dead messages stay in the stream until [`StreamEvents::dead_letters`](crate::StreamEvents::dead_letters) has
+    /// settled them. Otherwise they are removed immediately.
     pub keeps_dead: bool,
-    /// A queue that nobody reads or asks for is told to [`Outlet::unused`](crate::Outlet::unused) after this time.
+    /// Time without readers or requests after which the queue is reported to
+    /// [`StreamEvents::on_queue_unused`](crate::StreamEvents::on_queue_unused).
     pub unused_ns: Option<u64>,
-    /// One client reads it at a time.
+    /// Whether the queue has a single active consumer.
     pub is_single: bool,
 }
 
-/// Why nobody gets a message any more.
+/// The reason that a message is dead-lettered or dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
-    /// A client said so.
+    /// A client rejected it.
     Rejected,
     Expired,
-    /// Too many waited behind it.
+    /// The queue exceeded its length limit.
     TooMany,
-    /// It was delivered too often.
+    /// It reached the delivery limit.
     TooOften,
 }
 
-/// A dead message.
+/// A dead message with its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
     pub seq: u64,
@@ -50,8 +51,8 @@ pub struct DeadLetter {
     pub payload: Bytes,
 }
 
-/// Dead messages of one queue, in order. What is not settled when this is dropped comes again after a while, also by another leader:
-/// whoever takes them has to know them by stream and sequence.
+/// An ordered batch of one queue's dead messages. Those not settled when it is dropped are offered again later, possibly by
+/// another leader, so the receiver must deduplicate by stream and sequence.
 pub struct DeadLetters {
     stream: StreamRef,
     letters: Vec<DeadLetter>,
@@ -77,7 +78,7 @@ impl DeadLetters {
         &self.letters
     }
 
-    /// The message is safe elsewhere, or nobody wants it: it may leave the queue.
+    /// Allows the message to leave the queue, because it is stored elsewhere or has no destination.
     pub fn settle(&mut self, seq: u64) {
         self.settled.push(seq);
     }

@@ -4,30 +4,29 @@ use std::time::Duration;
 
 use crate::types::AccountLimits;
 
-/// How the service behaves.
+/// Limits and tuning of the stream service.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Bytes of all memory streams; -1: no limit.
+    /// Limit on the total size of memory streams; -1 means unlimited.
     pub max_memory_bytes: i64,
-    /// Bytes of all file streams; -1: no limit.
+    /// Limit on the total size of file streams; -1 means unlimited.
     pub max_store_bytes: i64,
-    /// Limits of accounts that are not named.
+    /// Limits of the accounts that are not in `account_limits`.
     pub default_limits: AccountLimits,
-    /// Limits of some accounts.
+    /// Limits by account name.
     pub account_limits: Vec<(Box<str>, AccountLimits)>,
-    /// Longest duplicate window; 0: no limit.
+    /// Maximum duplicate window; 0 means unlimited.
     pub max_duplicate_window_ns: i64,
-    /// Largest `max_ack_pending` of a consumer; 0: no limit.
+    /// Maximum `max_ack_pending` of a consumer; 0 means unlimited.
     pub max_ack_pending: i64,
-    /// Messages of a pull request at most; 0: no limit.
+    /// Maximum messages per pull request; 0 means unlimited.
     pub max_request_batch: i64,
-    /// Time between two cleanings of the log.
+    /// Interval between passes of the log cleaner.
     pub clean_every: Duration,
-    /// Threads that read the disk; at least 1.
+    /// Number of disk reader threads; at least 1.
     pub reader_threads: usize,
     /// Groups that a standalone node spreads new fsynced streams over.
     pub standalone_groups: usize,
-    /// How groups behave.
     pub raft: mainstem_raft::Options,
 }
 

@@ -1,4 +1,4 @@
-//! What a front does for streams: the other direction of [`Streams`](crate::Streams).
+//! Callbacks from the stream service to the frontends: the reverse direction of [`Streams`](crate::Streams).
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::handle::{ConsumerRef, StreamRef};
 use crate::letters::{Cause, DeadLetters, QueuePolicy};
 use crate::types::{ClusterInfo, PinnedClient, Said};
 
-/// Who publishes, and is told what became of it. Nothing of it is stored.
+/// Identifies the frontend that published a message and receives its outcome. Not stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FrontId(pub u8);
 
@@ -30,25 +30,25 @@ impl FrontId {
     /// Durable routing, which passes outcomes on to the frontends.
     pub const ROUTER: Self = Self(6);
 
-    /// Each of its tickets comes back, also where nobody knows what became of the message, and of streams without
-    /// acknowledgements. Clients of NATS stop waiting by themselves, and take no answer for one that is not known.
+    /// Whether the frontend needs every ticket returned, even for unknown outcomes and `no_ack` streams. NATS clients instead
+    /// time out, and treat a missing response as an unknown outcome.
     pub(crate) fn wants_every_answer(self) -> bool {
         self != Self::NATS
     }
 }
 
-/// Takes what streams have to say. Called from the service's tasks; must not block.
+/// Receives deliveries and events from the stream service. Called from the service's tasks, so methods must not block.
 pub trait Outlet: Send + Sync + 'static {
-    /// Messages for one recipient, in order. The answer says whether more may follow at once.
+    /// Sends messages to one recipient, in order. Returns whether more may follow immediately.
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> Room;
 
-    /// A word about a pull request or a push consumer instead of a message.
+    /// Sends a status message to a pull request or push consumer.
     fn status(&self, to: &Target, consumer: &ConsumerRef, status: &Status);
 
-    /// Bytes that the front adds to a delivery: they count for requests that are bounded in bytes.
+    /// Bytes that the frontend adds to a delivery. They count toward a request's byte limit.
     fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> isize;
 
-    /// Somebody subscribes to the subject.
+    /// Whether the subject has a subscriber.
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool;
 
     /// Whether the user who published a schedule may still use the target and the source in its headers.
@@ -56,10 +56,11 @@ pub trait Outlet: Send + Sync + 'static {
         true
     }
 
-    /// The recipients of a push consumer who would lose a message that they may not read. It pauses before such a message.
+    /// Authorizes a push consumer. Returns the recipients that would lose a message that they may not read; the consumer pauses
+    /// before such a message.
     ///
     /// # Errors
-    /// Why permissions keep it from delivering anything now. It is paused meanwhile.
+    /// The reason that permissions forbid any delivery now. The consumer is paused meanwhile.
     fn authorize_push(
         &self,
         _to: &Target,
@@ -69,8 +70,8 @@ pub trait Outlet: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// The reader of the pull of this [`asker`](crate::PullRequest::asker): the pull ends before a message that it may not read.
-    /// `None`: the pull is refused, and the frontend has answered it.
+    /// Authorizes a pull by its [`requester`](crate::PullRequest::requester). The pull ends before a message that the returned
+    /// reader may not read. `None` if the pull is refused, in which case the frontend has responded to it.
     fn authorize_pull(
         &self,
         _to: &Target,
@@ -86,15 +87,15 @@ pub trait Outlet: Send + Sync + 'static {
         0
     }
 
-    /// What became of publishes of an account by one front, in the order of the log: each ticket comes back once. Those whose
-    /// outcome is unknown come with [`Error::OutcomeUnknown`], and to [`FrontId::NATS`] never. Nobody is told of those without
-    /// a ticket. It may be called by whoever hands publishes over: to publish in turn, another task has to be asked.
+    /// Reports the outcomes of one frontend's publishes in an account, in log order and once per ticket. Unknown outcomes are
+    /// reported as [`Error::OutcomeUnknown`], except to [`FrontId::NATS`]. Publishes without a ticket are not reported. This may
+    /// run inside the call that submits publishes, so further publishing must be left to another task.
     fn published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>);
 
-    /// An acknowledgement that asked for confirmation is committed. `reply` is where its sender waits.
+    /// Confirms to `reply` that an acknowledgement is committed.
     fn confirmed(&self, account: &str, reply: Bytes);
 
-    /// Another node leads the consumer's group now: says to it what a client said here.
+    /// Forwards a client's pull or acknowledgement to the node that now leads the consumer's group.
     fn pass_on(&self, consumer: &ConsumerRef, said: Said);
 
     /// A stream was created or reconfigured, or deleted (`None`). Also called for each stream during the start, and may repeat.
@@ -105,65 +106,66 @@ pub trait Outlet: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Something happened that operators may want to know.
+    /// Publishes an advisory for the account's operators.
     fn advisory(&self, account: &str, advisory: Advisory);
 
     /// Like an advisory, but for the operators of the whole cluster too.
     fn cluster_event(&self, _event: ClusterEvent<'_>) {}
 
-    /// When messages of this stream are dead, if it is a queue.
+    /// The queue policy for this stream, if it is a queue.
     fn queue_policy(&self, stream: &StreamConfig) -> QueuePolicy {
         let _ = stream;
         QueuePolicy::default()
     }
 
-    /// Subjects whose messages leave a queue before all others, the most urgent first. None: it keeps their order.
+    /// The subjects of a queue's priorities except the lowest, highest first. Empty for a plain FIFO queue.
     fn urgent_subjects(&self, stream: &StreamConfig) -> Vec<Box<str>> {
         let _ = stream;
         Vec::new()
     }
 
-    /// How urgent it is that whoever listens at an inbox reads a queue: the others get what it has no room for.
+    /// The consumer priority of the queue reader at `inbox`. Lower priorities get only the messages that higher ones have no
+    /// credit for.
     fn urgency(&self, inbox: &[u8]) -> i64 {
         let _ = inbox;
         0
     }
 
-    /// Which messages of a queue whoever listens at an inbox takes; `None`: all. The others stay for other readers.
+    /// The selector of the queue reader at `inbox`; `None` if it takes all messages. Rejected messages stay for other readers.
     fn selector(&self, inbox: &[u8]) -> Option<Selector> {
         let _ = inbox;
         None
     }
 
-    /// How long a message with these headers may wait in a queue; `None`: it does not say.
+    /// The per-message TTL in these headers, if any.
     fn life_ns(&self, headers: &[u8]) -> Option<u64> {
         let _ = headers;
         None
     }
 
-    /// So many messages of a queue died.
+    /// Reports that `count` messages of a queue died of `cause`.
     fn died(&self, queue: &ConsumerRef, cause: Cause, count: u64) {
         let _ = (queue, cause, count);
     }
 
-    /// Nobody used a queue for as long as it is to [last](QueuePolicy::unused_ns) then.
+    /// Reports that a queue has been unused for its [timeout](QueuePolicy::unused_ns).
     fn unused(&self, queue: &ConsumerRef) {
         let _ = queue;
     }
 
-    /// Dead messages of a queue that [keeps](QueuePolicy::keeps_dead) them.
+    /// Takes the dead messages of a queue that has a [dead-letter target](QueuePolicy::has_dead_letter_target).
     fn dead_letters(&self, letters: DeadLetters) {
         drop(letters);
     }
 
-    /// Takes a batch apart that streams keep whole: shows its messages from number `from` on, in order, until it is told to stop.
-    /// One that can not be read is passed over.
+    /// Unpacks a batch record: visits its messages in order from offset `from`, until `visit` breaks. Unreadable messages are
+    /// skipped.
     fn unpack(&self, batch: &Batch<'_>, from: u32, show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>) {
         let _ = (batch, from, show);
     }
 
-    /// As [`unpack`](Outlet::unpack), for an async task. Returns false if decompression takes too long for that; `unpack` is then
-    /// called on a thread of its own.
+    /// Like [`unpack`](StreamEvents::unpack), but for an async task. Returns `false` if decompression would take too long there;
+    /// `unpack` is then called on a reader thread.
     fn try_unpack(
         &self,
         batch: &Batch<'_>,
@@ -174,15 +176,15 @@ pub trait Outlet: Send + Sync + 'static {
         true
     }
 
-    /// The data of a batch without the messages of these numbers, which are in order. The others keep theirs. `None`: it would be
-    /// no shorter. Called by who cleans the log.
+    /// Rewrites a batch's data without the messages at the ascending offsets `deleted`; the others keep their offsets. `None` if
+    /// the result would be no smaller. Called by the log cleaner.
     fn thin(&self, batch: &Batch<'_>, gone: &[u64]) -> Option<Vec<u8>> {
         let _ = (batch, gone);
         None
     }
 }
 
-/// Says by a message's header block whether a reader of a queue takes it.
+/// A predicate on a message's header block that selects the messages for a queue reader.
 #[derive(Clone)]
 pub struct Selector(Arc<Selects>);
 
@@ -204,19 +206,19 @@ impl std::fmt::Debug for Selector {
     }
 }
 
-/// What a front answers to itself on another node.
+/// The future response of a frontend to a call from its counterpart on another node.
 pub type Asked = std::pin::Pin<Box<dyn Future<Output = Option<Bytes>> + Send>>;
 
-/// Whether the way to a recipient has room for more.
+/// Whether a recipient's buffer can take more deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
     /// More may follow at once.
     More,
-    /// These were taken, but the queue that they went into is above its mark: try again in a moment.
+    /// The deliveries were accepted, but the buffer is above its high-water mark: pause briefly.
     Full,
 }
 
-/// Where deliveries go.
+/// The recipient of deliveries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub account: Arc<str>,
@@ -227,42 +229,42 @@ pub struct Target {
 /// One message for a consumer.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery<'a> {
-    /// The subject that it was published to.
+    /// The subject that the message was published to.
     pub subject: &'a [u8],
     /// The header block as it was published; empty: none.
     pub headers: &'a [u8],
-    /// The payload; empty for a consumer of headers only.
+    /// Empty for a headers-only consumer.
     pub payload: &'a [u8],
-    /// Bytes of the payload, also where it is left out.
+    /// Length of the stored payload, even if it is omitted.
     pub payload_len: usize,
-    /// The consumer gets headers only.
     pub headers_only: bool,
-    /// What the three slices above point into: large payloads can be sent without a copy.
+    /// The buffer that `subject`, `headers` and `payload` point into, so that large payloads can be sent without a copy.
     pub frame: &'a Bytes,
     pub timestamp_ns: u64,
     pub stream_seq: u64,
     pub consumer_seq: u64,
-    /// How often it was delivered, this one included.
+    /// Delivery count, including this one.
     pub delivered: u64,
-    /// Messages that wait for the consumer after this one.
+    /// Number of messages that remain for the consumer after this one.
     pub pending: u64,
-    /// The consumer takes acknowledgements.
+    /// Whether the consumer expects an acknowledgement.
     pub ack: bool,
-    /// During which it is delivered.
+    /// The group and leader term of this delivery.
     pub lead: Lead,
     pub pinned: Option<&'a PinnedClient>,
 }
 
-/// A word about a pull request or a push consumer.
+/// A status message for a pull request or push consumer. Numbers are NATS status codes; `messages` and `bytes` are the request's
+/// unfulfilled demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// 100: the consumer lives. `stalled` names the flow control request that it waits for.
+    /// 100: idle heartbeat. `stalled` is the ID of an unanswered flow control request.
     Heartbeat {
         last_consumer_seq: u64,
         last_stream_seq: u64,
         stalled: Option<u64>,
     },
-    /// 100: answer to go on. `id` comes back in [`Streams::flow_control`](crate::Streams::flow_control).
+    /// 100: flow control request. The client's response passes `id` to [`Streams::flow_control`](crate::Streams::flow_control).
     FlowControl { id: u64 },
     /// 400, with the reason.
     BadRequest(&'static str),
@@ -270,47 +272,47 @@ pub enum Status {
     Denied,
     /// 423: another client is pinned.
     PinMismatch,
-    /// 423: the request's pin has ended; what it still wanted.
+    /// 423: the request's pin has ended.
     PinLost { messages: u64, bytes: u64 },
-    /// 404: nothing there now, and the request does not wait.
+    /// 404: no messages are available for a `no_wait` request.
     NoMessages,
-    /// 408: those who wait already want more than there is, and the request does not wait.
+    /// 408: earlier requests already want all available messages, so a `no_wait` request ends.
     RequestsPending,
-    /// 408: the request's time is over; what it still wanted.
+    /// 408: the request expired.
     RequestTimeout { messages: u64, bytes: u64 },
-    /// 408: the subscription of the request is gone; what it still wanted.
+    /// 408: the request's inbox lost its subscriber.
     InterestExpired { messages: u64, bytes: u64 },
-    /// 409: too many requests wait.
+    /// 409: too many requests are waiting.
     MaxWaiting,
     /// 409
     ConsumerDeleted,
     /// 409: a pull request for a push consumer.
     PushBased,
-    /// 409: the consumer's `max_batch`.
+    /// 409: the request exceeds the consumer's `max_batch`.
     MaxBatch { limit: u64 },
-    /// 409: the consumer's `max_expires`.
+    /// 409: the request exceeds the consumer's `max_expires`.
     MaxExpires { limit_ns: u64 },
-    /// 409: the consumer's `max_bytes`.
+    /// 409: the request exceeds the consumer's `max_bytes`.
     MaxBytes { limit: u64 },
-    /// 409: the next message is larger than the bytes that the request has left.
+    /// 409: the next message exceeds the request's remaining bytes.
     MessageTooLarge { messages: u64, bytes: u64 },
-    /// 409: the bytes that the request asked for are used up.
+    /// 409: the batch is complete, with some of the requested bytes left over.
     BatchCompleted { messages: u64, bytes: u64 },
-    /// 409: the node stops; what the request still wanted.
+    /// 409: the node is shutting down.
     ServerShutdown { messages: u64, bytes: u64 },
-    /// 409: another node leads the stream's group now; what the request still wanted.
+    /// 409: the stream's group has a new leader.
     LeadershipChange { messages: u64, bytes: u64 },
-    /// 503: there is no such consumer, or none that takes acknowledgements, so nobody answers.
+    /// 503: no responders, because the consumer does not exist or takes no acknowledgements.
     NoConsumer {
-        /// What came with the request or acknowledgement.
+        /// The requester token that came with the pull or acknowledgement.
         asker: Bytes,
     },
 }
 
-/// What became of a publish.
+/// The outcome of a publish.
 #[derive(Debug)]
 pub struct Published<'a> {
-    /// What the front gave with the message: who waits for this.
+    /// The opaque value that the frontend submitted with the message, to identify the waiting publisher.
     pub ticket: &'a [u8],
     /// The stream's name.
     pub stream: &'a str,
@@ -319,15 +321,15 @@ pub struct Published<'a> {
     pub total: &'a str,
 }
 
-/// Where a publish went.
+/// The result of a successful publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub seq: u64,
-    /// A message with the same id was stored before: this is its sequence.
+    /// Whether a message with the same ID was already stored; `seq` is then that message's.
     pub duplicate: bool,
 }
 
-/// Something that operators may want to know.
+/// An event for operators, published as a JetStream advisory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Advisory {
     Consumer {
@@ -352,14 +354,14 @@ pub enum Advisory {
         stream: Arc<str>,
         consumer: Arc<str>,
     },
-    /// A message was delivered as often as the consumer allows, and was not acknowledged.
+    /// A message reached the consumer's delivery limit without being acknowledged.
     MaxDeliver {
         stream: Arc<str>,
         consumer: Arc<str>,
         stream_seq: u64,
         deliveries: u64,
     },
-    /// A client gave a message up.
+    /// A client terminated a message, or it was deleted while unacknowledged.
     Terminated {
         stream: Arc<str>,
         consumer: Arc<str>,
@@ -368,17 +370,17 @@ pub enum Advisory {
         deliveries: u64,
         reason: String,
     },
-    /// A client acknowledged a message, and the consumer wants to know how long that took.
+    /// A sampled acknowledgement, with its latency.
     Acknowledged {
         stream: Arc<str>,
         consumer: Arc<str>,
         stream_seq: u64,
         consumer_seq: u64,
         deliveries: u64,
-        /// Since it was last delivered.
+        /// Time since the last delivery.
         took_ns: u64,
     },
-    /// A client could not process a message now.
+    /// A client negatively acknowledged a message.
     Nak {
         stream: Arc<str>,
         consumer: Arc<str>,
@@ -388,7 +390,7 @@ pub enum Advisory {
     },
 }
 
-/// A change in who gets a consumer's messages.
+/// A consumer was paused, resumed, pinned or unpinned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConsumerEvent {
     Pause { is_paused: bool, until_ns: u64 },
@@ -417,7 +419,7 @@ pub enum ClusterEvent<'a> {
         consumer: Option<&'a str>,
         group: &'a ClusterInfo,
     },
-    /// This node leads the metadata group now.
+    /// This node became the leader of the metadata group.
     MetadataLeader,
     DiskFull,
 }

@@ -1,4 +1,4 @@
-//! The way into a task from any thread: a lock-free queue that counts its bytes, with one wake-up.
+//! A task's input queue: lock-free, usable from any thread, and with a byte count.
 
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering, fence};
 use std::task::{Context, Poll};
@@ -6,15 +6,15 @@ use std::task::{Context, Poll};
 use crossbeam::queue::SegQueue;
 use futures_util::task::AtomicWaker;
 
-/// A queue with many senders and one receiver. Whoever sends looks at [`waiting_bytes`](Queue::waiting_bytes) first:
-/// what happens at the bound is the sender's business.
+/// A multi-producer, single-consumer queue. It enforces no limit: senders check [`waiting_bytes`](Queue::waiting_bytes) and
+/// apply their own.
 pub(crate) struct Queue<T> {
     items: SegQueue<(T, usize)>,
-    /// Below 0 for a moment, when an item is received before its sender has counted it.
+    /// Briefly negative if an item is received before its sender has counted it.
     bytes: AtomicIsize,
-    /// Bytes that the receiver took and keeps.
+    /// Bytes that the receiver has dequeued but still buffers.
     aside: AtomicUsize,
-    /// So many items wake the receiver; 0: the first one does.
+    /// Queue length at which the receiver is woken; 0 wakes it for the first item.
     wanted: AtomicUsize,
     closed: AtomicBool,
     waker: AtomicWaker,
@@ -34,13 +34,13 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Hands an item over. Wakes the receiver if as many wait as it [wants](Queue::want), if nothing waited before and it wants
-    /// no number, or if `steps`, numbers of waiting bytes, are reached: a receiver that leaves something in the queue has to be
-    /// woken by something else.
+    /// Enqueues an item. Wakes the receiver if the [wake threshold](Queue::set_wake_threshold) is reached, if there is none and
+    /// the queue was empty, or if the queued bytes cross one of `byte_thresholds`. A receiver that leaves items queued must
+    /// therefore arrange its own wake-up.
     pub(crate) fn push(&self, item: T, bytes: usize, steps: &[usize]) {
         self.items.push((item, bytes));
-        // Either the receiver's last look, which comes after its count, finds the item, or this count finds that
-        // nothing waited.
+        // Either the receiver's last check, which follows its update of `bytes`, finds the item, or this update finds the queue
+        // empty and wakes it.
         fence(Ordering::SeqCst);
         let before = self.bytes.fetch_add(bytes as isize, Ordering::SeqCst);
         let after = before + bytes as isize;
@@ -55,28 +55,26 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Has the receiver woken when so many items wait; 0: by the first one. Look at what waits after this.
+    /// Sets the queue length at which the receiver is woken; 0 wakes it for the first item. Check the queue again afterwards.
     pub(crate) fn want(&self, items: usize) {
         self.wanted.store(items, Ordering::SeqCst);
         fence(Ordering::SeqCst);
     }
 
-    /// Items that wait.
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
 
-    /// Bytes that wait.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed).max(0) as usize
     }
 
-    /// Bytes that wait, and those that the receiver keeps: what senders have to look at.
+    /// Returns the bytes queued plus those that the receiver buffers. Senders apply their limits to this.
     pub(crate) fn kept_bytes(&self) -> usize {
         self.waiting_bytes() + self.aside.load(Ordering::Relaxed)
     }
 
-    /// The receiver keeps so many bytes now.
+    /// Sets the number of bytes that the receiver buffers.
     pub(crate) fn set_aside(&self, bytes: usize) {
         self.aside.store(bytes, Ordering::Relaxed);
     }
@@ -93,13 +91,13 @@ impl<T> Queue<T> {
         self.waker.wake();
     }
 
-    /// The receiver ends when it has received everything.
+    /// Closes the queue. The receiver still gets the remaining items.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.waker.wake();
     }
 
-    /// Takes something in again, for another receiver: the one before has ended.
+    /// Reopens the queue for a new receiver, after the previous one has exited.
     pub(crate) fn reopen(&self) {
         self.closed.store(false, Ordering::Release);
     }
@@ -108,12 +106,12 @@ impl<T> Queue<T> {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Has the task of `cx` woken by whatever comes from now on. What came before wakes nobody: look after this.
+    /// Registers the receiver's waker. Earlier pushes do not wake it, so check the queue afterwards.
     pub(crate) fn register(&self, cx: &Context<'_>) {
         self.waker.register(cx.waker());
     }
 
-    /// The next item; `None`: closed and empty.
+    /// Polls for the next item. `None` means closed and empty.
     pub(crate) fn poll_pop(&self, cx: &mut Context<'_>) -> Poll<Option<T>> {
         if let Some(item) = self.pop() {
             return Poll::Ready(Some(item));

@@ -14,27 +14,27 @@ use crate::error::Error;
 use crate::from_storage;
 use crate::machine::{GroupMachine, Misses, View};
 
-/// Reads that may wait; those beyond are refused, or tried again.
+/// Maximum queued reads. Further ones are refused, and may be retried by the caller.
 const MAX_WAITING: usize = 1024;
 
 type Read = Box<dyn FnOnce() + Send>;
 
-/// Threads that read, in the order in which they are asked.
+/// A thread pool that starts disk reads in FIFO order.
 #[derive(Clone)]
 pub(crate) struct Readers(Arc<Pool>);
 
 struct Pool {
-    /// `None`: closed.
+    /// `None` once closed.
     reads: ArcSwapOption<Sender<Read>>,
-    /// Reads that wait, or are being done.
+    /// Number of reads that are queued or running.
     under_way: Arc<AtomicUsize>,
-    /// Told when a thread has ended.
+    /// One receiver per thread, signalled when it exits.
     ended: Mutex<Vec<oneshot::Receiver<()>>>,
     /// At most a quarter of the threads decompress, so that the others remain free for the disk.
     decompressing: Arc<Semaphore>,
 }
 
-/// Counts as a read until it is dropped.
+/// Counts one read as in flight until it is dropped.
 struct UnderWay(Arc<AtomicUsize>);
 
 impl Drop for UnderWay {
@@ -45,7 +45,7 @@ impl Drop for UnderWay {
 
 impl Readers {
     /// # Errors
-    /// The system has no thread left.
+    /// A thread cannot be spawned.
     pub(crate) fn start(threads: usize) -> io::Result<Self> {
         let (sender, receiver) = bounded::<Read>(MAX_WAITING);
         let mut all_ended = Vec::new();
@@ -54,7 +54,7 @@ impl Readers {
             let receiver = receiver.clone();
             thread::Builder::new().name("reader".into()).spawn(move || {
                 receiver.into_iter().for_each(|read| read());
-                // Nobody waits where the service was dropped.
+                // The receiver is gone if the service was dropped.
                 let _ = end.send(());
             })?;
             all_ended.push(ended);
@@ -67,7 +67,7 @@ impl Readers {
         })))
     }
 
-    /// Takes nothing more. Returns when all that was asked for is read.
+    /// Refuses new reads, and waits for the queued ones to finish.
     pub(crate) async fn close(&self) {
         self.0.reads.store(None);
         let ended = std::mem::take(&mut *self.0.ended.lock());
@@ -76,17 +76,18 @@ impl Readers {
         }
     }
 
-    /// Nothing is being read, and nothing waits.
+    /// Whether no read is queued or running.
     pub(crate) fn are_idle(&self) -> bool {
         self.0.under_way.load(Ordering::Relaxed) == 0
     }
 
-    /// Has a thread read something. False: too many wait.
+    /// Queues a read. Returns false if the queue is full or closed.
     pub(crate) fn read(&self, read: impl FnOnce() + Send + 'static) -> bool {
         self.read_then(read, drop)
     }
 
-    /// The read is over before `then` tells of it: who goes on at once does not take it for another's.
+    /// Queues a read and passes its result to `then`. The read stops counting as in flight first, so a caller that continues at
+    /// once can find the pool idle.
     fn read_then<R>(
         &self,
         read: impl FnOnce() -> R + Send + 'static,
@@ -105,13 +106,13 @@ impl Readers {
             .is_some_and(|reads| reads.try_send(Box::new(both)).is_ok())
     }
 
-    /// The same for whoever awaits what was read.
+    /// Runs a read on the pool and waits for its result.
     pub(crate) async fn ask<R: Send + 'static>(
         &self,
         read: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Error> {
         let (tell, answer) = oneshot::channel();
-        // Who asked may be gone.
+        // The caller may have stopped waiting.
         match self.read_then(read, move |found| drop(tell.send(found))) {
             true => answer.await.map_err(|_| Error::NotAvailable),
             false => Err(Error::TooManyRequests),
@@ -131,8 +132,8 @@ impl Readers {
         .await
     }
 
-    /// Looks at a group's state without holding it up: what that needs of the disk is read with the state free, and then it is
-    /// looked again.
+    /// Runs a lookup on a group's state without holding its lock during I/O. Cache misses are loaded on a reader thread, and the
+    /// lookup is repeated.
     pub(crate) async fn look<R>(
         &self,
         machine: &Arc<GroupMachine>,

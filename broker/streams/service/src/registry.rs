@@ -1,4 +1,4 @@
-//! Streams by name and by number, for threads that must not wait.
+//! Lock-free lookup of streams by name and by ID.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
@@ -17,7 +17,7 @@ use crate::machine::{Grown, View};
 use crate::options::Options;
 use crate::types::AccountLimits;
 
-/// Shards of each table: a change copies one of them, which has a hundred of 100,000 streams.
+/// Shards per table. A change copies one shard, which holds about 100 entries with 100,000 streams.
 const SHARDS: usize = 1024;
 
 type Names = HashMap<(Arc<str>, Arc<str>), StreamRef, FixedState>;
@@ -30,7 +30,7 @@ pub(crate) struct Registry {
     accounts: Mutex<HashMap<Arc<str>, Arc<AccountUsage>>>,
     default_limits: ArcSwap<AccountLimits>,
     node: Arc<AccountUsage>,
-    /// One change at a time.
+    /// Serializes changes.
     changing: Mutex<()>,
     deferred: Mutex<BTreeSet<StreamId>>,
     awaited: Arc<Awaited>,
@@ -62,7 +62,7 @@ impl Registry {
         }
     }
 
-    /// What the streams of all accounts may hold.
+    /// Returns the limits on the streams of all accounts together.
     pub(crate) fn node_limits(&self) -> AccountLimits {
         self.node.limits()
     }
@@ -84,13 +84,13 @@ impl Registry {
         self.numbers[id.0 as usize % SHARDS].load().get(&id).cloned()
     }
 
-    /// Counts what accounts hold more or less now. That is done under the machine's lock, so that whoever finds nothing to count
-    /// there knows that all is counted.
+    /// Adds the state machine's size changes to account usage. This runs under the machine's lock, so a caller that finds no
+    /// changes knows that all have been counted.
     pub(crate) fn count(&self, view: &mut View) {
         self.add(view.take_grown());
     }
 
-    /// A machine's state is about to go: nothing of it counts any more.
+    /// Subtracts all of a state machine's data from account usage, before its state is discarded.
     pub(crate) fn give_up(&self, view: &mut View) {
         self.add(view.give_up_held());
     }
@@ -136,22 +136,22 @@ impl Registry {
         });
     }
 
-    /// Deliver subjects that nobody subscribes to yet.
+    /// Returns the deliver subjects of push consumers that wait for a subscriber.
     pub(crate) fn awaited(&self) -> &Arc<Awaited> {
         &self.awaited
     }
 
-    /// What all accounts use together, and the node's limits.
+    /// Returns the combined usage of all accounts, with the node's limits.
     pub(crate) fn node(&self) -> Arc<AccountUsage> {
         Arc::clone(&self.node)
     }
 
-    /// What publishes to all streams go through.
+    /// Returns the lock that orders publishes against stream redirects.
     pub(crate) fn gate(&self) -> Arc<Gate> {
         Arc::clone(&self.gate)
     }
 
-    /// Accounts have these limits from now on, and those that are not named the default ones.
+    /// Replaces the account limits. Accounts that are not listed get `default`.
     pub(crate) fn set_limits(&self, default: AccountLimits, limits: &[(Box<str>, AccountLimits)]) {
         self.default_limits.store(Arc::new(default));
         for (name, limits) in limits {
@@ -169,7 +169,7 @@ impl Registry {
         self.account(account).1
     }
 
-    /// An account's name, which all of its streams share, and what it uses.
+    /// Returns an account's interned name and its usage, creating both on first use.
     pub(crate) fn account(&self, name: &str) -> (Arc<str>, Arc<AccountUsage>) {
         let mut accounts = self.accounts.lock();
         if let Some((name, usage)) = accounts.get_key_value(name) {
@@ -194,7 +194,7 @@ fn name_shard(account: &str, name: &str) -> usize {
     FixedState::default().hash_one((account, name)) as usize % SHARDS
 }
 
-/// An account and a name, owned or not: how the map is asked without making a key.
+/// An owned or borrowed `(account, name)` key, so that lookups need not allocate.
 trait Pair {
     fn pair(&self) -> (&str, &str);
 }

@@ -1,4 +1,4 @@
-//! Records of an entry, and the messages of those that are kept whole, for who reads them one by one.
+//! Finds records in log entries, and unpacks batch records for readers of single messages.
 
 use std::ops::ControlFlow;
 
@@ -10,24 +10,24 @@ use crate::command::{Conditions, Publish, StreamId, record_in, unconditional};
 use crate::machine::Position;
 use crate::outlet::Outlet;
 
-/// Messages that are taken out of a batch at once, and bytes from which on it is enough.
+/// One unpacking pass ends at this many messages, or once it has produced this many bytes.
 const MOST: u32 = 256;
 const ENOUGH_BYTES: usize = 512 << 10;
-/// The same for a batch that is slow to decompress: each pass starts at its beginning.
+/// A higher byte limit for batches that are slow to decompress, since each pass restarts at the beginning.
 const ENOUGH_SLOW_BYTES: usize = 4 << 20;
 
-/// What stands at a place of an entry.
+/// The record at one ordinal of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found<'a> {
     Message(Native<'a>),
     Batch(Batch<'a>),
-    /// It was left out of the log, because nobody needs it.
+    /// The record was omitted from the log because it is no longer needed.
     Nothing,
 }
 
 #[inline]
 pub(crate) fn find(entry: &[u8], ordinal: usize) -> Result<Found<'_>, StorageError> {
-    // Most are of this kind, and need not be moved through the results of all other kinds.
+    // Fast path for plain publishes, which avoids the general decoder's large result types.
     let command = EntryReader::new(entry)
         .ok()
         .and_then(|reader| reader.command(ordinal));
@@ -57,17 +57,17 @@ fn find_any(entry: &[u8], ordinal: usize) -> Result<Found<'_>, StorageError> {
     }
 }
 
-/// Some messages of a batch, as an entry that has each by itself. One that can not be read is left out there.
+/// Consecutive messages of a batch, re-encoded as an entry with one command each. An unreadable message has an empty command.
 #[derive(Debug)]
 pub(crate) struct Unpacked {
     pub(crate) entry: Bytes,
-    /// The message that comes first.
+    /// Index in the batch of the first message.
     from: u32,
     count: u32,
 }
 
 impl Unpacked {
-    /// Takes out messages from number `from` on, at least one.
+    /// Unpacks at least one message, starting at index `from`.
     pub(crate) fn new(outlet: &dyn Outlet, batch: &Batch<'_>, from: u32) -> Self {
         Self::collect(batch, from, ENOUGH_SLOW_BYTES, |show| {
             outlet.unpack(batch, from, show)
@@ -132,7 +132,7 @@ impl Unpacked {
         }
     }
 
-    /// Where in the entry a message stands; `None`: it is not among those that were taken out.
+    /// Maps a message's index in the batch to its ordinal in `entry`. Returns `None` if it was not unpacked.
     pub(crate) fn ordinal(&self, part: u32) -> Option<u32> {
         let ordinal = part.checked_sub(self.from)?;
         (ordinal < self.count).then_some(ordinal)

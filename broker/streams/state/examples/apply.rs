@@ -1,4 +1,4 @@
-//! What applying costs, in CPU time of the thread that does it: `cargo run --release -p mainstem-streams-state --example apply`.
+//! Measures the CPU time of applying entries: `cargo run --release -p mainstem-streams --example apply`.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use mainstem_streams_state::machine::GroupMachine;
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-/// What Raft writes behind the data of an entry: node, term, kind (1: proposed), version.
+/// Trailer that Raft appends to an entry's data: node, term, kind (1: proposed), version.
 const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
-/// Publishes of an entry.
+/// Publishes per entry.
 const BATCH: u64 = 400;
-/// Dirty bytes at which Raft asks for a checkpoint.
+/// Dirty bytes at which Raft requests a checkpoint.
 const CHECKPOINT_BYTES: usize = 8 << 20;
 
 struct Run<'a> {
@@ -29,7 +29,7 @@ struct Run<'a> {
     seed: u64,
 }
 
-/// Time that this thread has been on a CPU.
+/// CPU time used by this thread.
 fn cpu_ns() -> Outcome<u64> {
     let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat")?;
     Ok(schedstat.split(' ').next().unwrap_or_default().parse()?)
@@ -73,7 +73,7 @@ impl<'a> Run<'a> {
         self.apply(entry).map(drop)
     }
 
-    /// Appends and applies; returns what applying took.
+    /// Appends and applies an entry. Returns the CPU time of applying it, in nanoseconds.
     fn apply(&mut self, entry: EntryBuilder) -> Outcome<u64> {
         let index = self.store.log.bounds(self.group).next;
         let data = entry.finish();
@@ -95,7 +95,7 @@ impl<'a> Run<'a> {
         Ok(cpu_ns()? - start)
     }
 
-    /// Publishes; `subject` says where to.
+    /// Publishes `entries` full entries and prints the cost per message. `subject` maps a random number to a stream and subject.
     fn publish(&mut self, what: &str, entries: u64, subject: impl Fn(u64) -> (StreamId, String)) -> Outcome {
         let (before, mut spent_ns) = (self.rows_bytes, 0);
         for number in 0..entries {

@@ -1,5 +1,5 @@
-//! How long a group stands still while it removes many messages at once, each on a subject of its own:
-//! `cargo run --release -p mainstem-streams-state --example purge [messages]`.
+//! Measures how long a group is blocked by a bulk removal of messages that each have their own subject: `cargo run --release -p
+//! mainstem-streams --example purge [messages]`.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use mainstem_streams_state::machine::GroupMachine;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
-/// What Raft writes behind the data of an entry: node, term, kind (1: proposed), version.
+/// Trailer that Raft appends to an entry's data: node, term, kind (1: proposed), version.
 const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 const STREAM: StreamId = StreamId(1);
-/// Publishes of an entry.
+/// Publishes per entry.
 const BATCH: u64 = 300;
-/// Dirty bytes at which Raft asks for a checkpoint.
+/// Dirty bytes at which Raft requests a checkpoint.
 const CHECKPOINT_BYTES: usize = 4 << 20;
 
 struct Group<'a> {
@@ -29,7 +29,7 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
-    /// Appends and applies; returns how long applying and, where it is due, the checkpoint took.
+    /// Appends and applies an entry. Returns its last outcome and the time taken, including any checkpoint that was due.
     fn apply(&self, entry: EntryBuilder) -> Result<(Outcome, Duration)> {
         let index = self.store.log.bounds(self.id).next;
         let data = entry.finish();
@@ -57,7 +57,7 @@ impl Group<'_> {
         self.apply(entry)
     }
 
-    /// Every second message has another length than the one before, so that there are about as many runs.
+    /// Stores `messages` messages. Their lengths alternate, so that the index has about one run per message.
     fn fill(&self, messages: u64) -> Result {
         for first in (0..messages).step_by(BATCH as usize) {
             let mut entry = EntryBuilder::new(first);
@@ -79,7 +79,7 @@ impl Group<'_> {
         Ok(())
     }
 
-    /// Repeats a command until it removes nothing any more.
+    /// Repeats a command until it removes no more messages, and prints the timings.
     fn remove(&self, what: &str, command: &Command) -> Result {
         let (mut removed, mut longest, mut times, begun) = (0, Duration::ZERO, 0, Instant::now());
         loop {

@@ -14,7 +14,7 @@ use mainstem_storage::StorageError;
 use mainstem_streams_model::error::Error;
 use mainstem_streams_model::{command, config, error, level, matching, timed};
 
-/// What a client is told when the disk, or what is on it, stands in the way.
+/// Maps a storage error to the error that clients see.
 pub fn from_storage(error: StorageError) -> Error {
     match error {
         StorageError::Full { .. } => Error::InsufficientResources,

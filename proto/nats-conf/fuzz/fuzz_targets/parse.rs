@@ -1,7 +1,6 @@
-//! Any bytes end in a map or an error, and what parses has a canonical form.
+//! Fuzzes the parser: arbitrary bytes give a map or an error, and every map can be written as canonical JSON.
 //!
-//! The input is up to three files and one variable, split at 0xff: the first file, what it includes, what that
-//! includes, and what `$V` is.
+//! The input is split at 0xff into up to four parts: the main file, the includable files `a` and `b`, and the value of `$V`.
 
 #![no_main]
 

@@ -1,22 +1,22 @@
-//! A place in the text that remembers lines, as nats-server's positions need it.
+//! A text cursor that tracks lines and columns as nats-server does.
 
-/// What [`Cursor::next`] gives at the end of the text, and for a NUL byte in it, which ends the text as well.
+/// Returned by [`Cursor::next`] at the end of the text. A NUL byte also ends the text.
 pub(super) const END: char = '\0';
 
-/// Reads characters and marks where the current item starts.
+/// Reads characters and marks the start of the current token.
 pub(super) struct Cursor<'t> {
     text: &'t [u8],
-    /// First byte of the current item.
+    /// First byte of the current token.
     pub start: usize,
     /// Next byte to read.
     pub at: usize,
-    /// Bytes of the character read last; 0 at the end of the text.
+    /// Size of the last character read; 0 at the end of the text.
     width: usize,
     /// Line of `at`, from 1.
     pub line: u32,
-    /// Where the line of `at` starts: its line feed before, 0 on the first line.
+    /// Position of the line feed before the line of `at`; 0 on the first line.
     line_start: usize,
-    /// The same for the line of `start`.
+    /// Like `line_start`, for the line of `start`.
     item_line_start: usize,
 }
 
@@ -48,7 +48,7 @@ impl<'t> Cursor<'t> {
         character
     }
 
-    /// Steps back over the character read last.
+    /// Steps back over the last character read.
     pub fn back(&mut self) {
         self.at = self.at.saturating_sub(self.width);
         if self.text.get(self.at) == Some(&b'\n') {
@@ -62,7 +62,7 @@ impl<'t> Cursor<'t> {
         character
     }
 
-    /// Reads on over `wanted`, if it comes next.
+    /// Consumes `wanted` if it is the next character.
     pub fn take(&mut self, wanted: char) -> bool {
         let found = self.next() == wanted;
         if !found {
@@ -71,13 +71,13 @@ impl<'t> Cursor<'t> {
         found
     }
 
-    /// The next item starts here.
+    /// Starts the next token at the current position.
     pub fn skip(&mut self) {
         self.start = self.at;
         self.item_line_start = self.line_start;
     }
 
-    /// Bytes of the item so far.
+    /// The current token's bytes so far.
     pub fn item(&self) -> &'t [u8] {
         &self.text[self.start..self.at]
     }
@@ -90,7 +90,7 @@ impl<'t> Cursor<'t> {
         self.at > self.start
     }
 
-    /// Column of an item that ends here and whose value has so many bytes.
+    /// Column of a token that ends here and whose value is `value_bytes` long.
     pub fn item_column(&self, value_bytes: usize) -> u32 {
         column(
             self.at
@@ -109,7 +109,7 @@ fn column(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-/// The first character of `text` and its length in bytes. A byte that starts no UTF-8 character counts as one.
+/// Returns the first character of `text` and its size. An invalid UTF-8 byte yields a replacement character of size 1.
 fn decode(text: &[u8]) -> (char, usize) {
     let is_ascii = text[0].is_ascii();
     if is_ascii {

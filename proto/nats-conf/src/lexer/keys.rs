@@ -1,12 +1,12 @@
-//! Keys, and `include`, which stands where a key may stand.
+//! Scans keys and `include` directives, which may appear wherever a key may.
 
 use super::cursor::END;
 use super::{ItemKind, Lexer, State, Step};
 
-/// Where a key stands: what is an error differs.
+/// The context of a key, which determines its error handling.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
-    /// At the top or in a block.
+    /// At the top level or in a block.
     Top,
     Map,
 }
@@ -16,7 +16,7 @@ fn is_separator(c: char) -> bool {
 }
 
 impl Lexer<'_> {
-    /// Reads a key at the top or in a block, and what separates it from its value.
+    /// Scans a key at the top level or in a block, and the separator after it.
     pub(super) fn key(&mut self) -> Step {
         match self.cursor.peek() {
             c if is_separator(c) => Err(format!("Unexpected key separator '{c}'")),
@@ -25,7 +25,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// Reads a key in a map, and what separates it from its value.
+    /// Scans a key in a map, and the separator after it.
     pub(super) fn map_key(&mut self) -> Step {
         match self.cursor.peek() {
             c if is_separator(c) => Err(format!("Unexpected key separator '{c}'.")),
@@ -36,7 +36,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// Reads a key in a map whatever its first character is.
+    /// Scans an unquoted map key, accepting any first character.
     pub(super) fn bare_map_key(&mut self) -> Step {
         self.bare_key(Scope::Map)
     }
@@ -81,7 +81,7 @@ impl Lexer<'_> {
         self.key_end(scope)
     }
 
-    /// Reads blanks and at most one separator; the value may follow without any.
+    /// Skips whitespace and at most one separator; both are optional.
     fn key_end(&mut self, scope: Scope) -> Step {
         loop {
             match self.cursor.next() {
@@ -106,7 +106,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// Before a value in a map, line ends count as blanks.
+    /// Skips whitespace, including line breaks, before a value in a map.
     fn map_value(&mut self) -> Step {
         loop {
             match self.cursor.next() {
@@ -168,7 +168,7 @@ impl Lexer<'_> {
         self.back_out()
     }
 
-    /// Hands out an item whose closing quote was just read.
+    /// Emits a token whose closing quote was just read.
     pub(super) fn emit_before_quote(&mut self, kind: ItemKind) -> Step {
         self.cursor.back();
         self.emit(kind)?;

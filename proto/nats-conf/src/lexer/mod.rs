@@ -1,7 +1,7 @@
-//! Text to items: what nats-server's grammar tells apart before values have a meaning.
+//! The lexer: splits text into the tokens of nats-server's grammar, without interpreting their values.
 //!
-//! A state machine with a stack: a state says what may come next, and the stack says what comes after a value or a
-//! comment. `keys` and `values` read what stands between two states.
+//! It is a state machine with a stack. The state determines which tokens may follow, and the stack holds the state to return to
+//! after a value. `keys` and `values` scan the tokens themselves.
 
 mod cursor;
 mod keys;
@@ -11,17 +11,15 @@ use std::collections::VecDeque;
 
 use cursor::{Cursor, END};
 
-/// One piece of the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Item {
     pub kind: ItemKind,
     pub text: String,
-    /// Line on which the item ends.
+    /// Line on which the token ends.
     pub line: u32,
     pub column: u32,
 }
 
-/// What an item is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ItemKind {
     Key,
@@ -39,7 +37,7 @@ pub(crate) enum ItemKind {
     End,
 }
 
-/// Why the text cannot be read on.
+/// A syntax error and its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LexError {
     pub line: u32,
@@ -47,12 +45,12 @@ pub(crate) struct LexError {
     pub reason: String,
 }
 
-/// What may come next.
+/// Lexer state. Each variant is documented by the input that it expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// A key, a block or the end of the text.
     Top,
-    /// The end of a value at the top.
+    /// The end of a top-level value.
     TopEnd,
     /// A key, a block or the end of a block. A block is a `{` without a key, around the whole text.
     Block,
@@ -76,14 +74,14 @@ enum State {
 
 type Step = Result<State, String>;
 
-/// Reads items one by one.
+/// Produces tokens one at a time.
 pub(crate) struct Lexer<'t> {
     cursor: Cursor<'t>,
     state: State,
-    /// States to go back to, the innermost last.
+    /// Stack of states to return to, innermost last.
     after: Vec<State>,
     ready: VecDeque<Item>,
-    /// What a string holds so far, once it has had an escape.
+    /// The unescaped prefix of the current string; `None` until its first escape sequence.
     unescaped: Option<Vec<u8>>,
 }
 
@@ -98,7 +96,7 @@ impl<'t> Lexer<'t> {
         }
     }
 
-    /// The next item; [`ItemKind::End`] for ever after the last one.
+    /// Returns the next token. After the last, every call returns [`TokenKind::End`].
     pub fn next_item(&mut self) -> Result<Item, LexError> {
         loop {
             if let Some(item) = self.ready.pop_front() {
@@ -112,7 +110,7 @@ impl<'t> Lexer<'t> {
         }
     }
 
-    /// How many maps, arrays and blocks are open.
+    /// The current nesting depth of maps, arrays and blocks.
     pub fn nesting(&self) -> usize {
         self.after.len()
     }
@@ -289,7 +287,7 @@ impl<'t> Lexer<'t> {
         }
     }
 
-    /// Reads a comment up to its line's end; `next` comes after it.
+    /// Skips a comment to the end of its line, then continues in state `next`.
     fn comment(&mut self, next: State) -> Step {
         self.cursor.skip();
         while !matches!(self.cursor.peek(), '\n' | '\r' | END) {
@@ -298,7 +296,7 @@ impl<'t> Lexer<'t> {
         self.skip_to(next)
     }
 
-    /// The text ends here, which is an error if something was begun.
+    /// Handles the end of the text, which is an error inside a token.
     fn end(&mut self) -> Step {
         if self.state != State::End && self.cursor.has_item() {
             return Err("Unexpected EOF.".into());
@@ -324,7 +322,7 @@ impl<'t> Lexer<'t> {
             .ok_or_else(|| "Unexpected end of a value.".into())
     }
 
-    /// Hands out what was read since the last item.
+    /// Queues the text scanned since the last token as a token of type `kind`.
     fn emit(&mut self, kind: ItemKind) -> Result<(), String> {
         let mut bytes = self.unescaped.take().unwrap_or_default();
         bytes.extend_from_slice(self.cursor.item());

@@ -1,9 +1,9 @@
-//! Strings, numbers, dates and raw blocks.
+//! Scans values: strings, numbers, dates and raw blocks.
 
 use super::cursor::END;
 use super::{ItemKind, Lexer, State, Step, shown};
 
-/// Ends an unquoted value.
+/// Whether `c` ends an unquoted value.
 fn ends_value(c: char) -> bool {
     matches!(c, '\n' | '\r' | END | ';' | ',' | ']' | '}' | ' ' | '\t')
 }
@@ -56,7 +56,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// Nothing in single quotes has a meaning but the closing quote.
+    /// Single-quoted strings have no escape sequences.
     fn single_quoted(&mut self) -> Step {
         loop {
             match self.cursor.next() {
@@ -78,7 +78,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// A string without quotes: it may turn out to be a switch or a variable.
+    /// Scans an unquoted string, which may turn out to be a boolean or a variable.
     fn bare_string(&mut self) -> Step {
         loop {
             match self.cursor.next() {
@@ -101,7 +101,7 @@ impl Lexer<'_> {
         self.emit_value(kind)
     }
 
-    /// Reads what follows a backslash, and keeps what the string holds so far.
+    /// Scans the escape sequence after a backslash, and appends the text so far to `unescaped`.
     fn escape(&mut self) -> Result<(), String> {
         let before = self.cursor.bytes(self.cursor.start, self.cursor.at - 1);
         let unescaped = self.unescaped.get_or_insert_default();
@@ -140,7 +140,7 @@ impl Lexer<'_> {
             .ok_or_else(|| format!("Expected two hexadecimal digits after '\\x', but got '{digits}'"))
     }
 
-    /// A raw block goes on to a `)` that has a line of its own.
+    /// Scans a raw block, which ends at a `)` on a line of its own.
     fn raw_block(&mut self) -> Step {
         let mut last = '(';
         loop {
@@ -158,7 +158,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// `close` is where the `)` stands; what follows it is read again.
+    /// `close` is the position of the `)`; scanning resumes right after it.
     fn raw_block_end(&mut self, close: usize) -> Step {
         self.cursor.back();
         self.cursor.at = close;
@@ -168,7 +168,7 @@ impl Lexer<'_> {
         self.back_out()
     }
 
-    /// A whole number, float, date, address, or a string that starts with a digit. The first digit was read.
+    /// Scans an integer, float, date, address, or string that starts with a digit. The first digit is already consumed.
     fn number(&mut self) -> Step {
         loop {
             match self.cursor.next() {
@@ -203,7 +203,7 @@ impl Lexer<'_> {
         self.emit_value(ItemKind::Integer)
     }
 
-    /// What follows the first letter of a suffix; any other letter makes a string of it all.
+    /// Scans the rest of a suffix after its first letter. Any unexpected letter makes the entire value a string.
     fn number_suffix(&mut self) -> Step {
         while matches!(self.cursor.next(), 'b' | 'B' | 'i' | 'I') {}
         self.cursor.back();
@@ -239,7 +239,7 @@ impl Lexer<'_> {
         self.emit_value(ItemKind::Datetime)
     }
 
-    /// Digits after a point; a second point makes an address of it.
+    /// Scans the digits after a decimal point. A second point makes the value an address.
     fn fraction(&mut self) -> Step {
         let first = self.cursor.next();
         if !first.is_ascii_digit() {
@@ -259,7 +259,7 @@ impl Lexer<'_> {
         self.emit_value(ItemKind::Float)
     }
 
-    /// Such as `127.0.0.1:4222`, or `0.0.0.0:-1`.
+    /// Scans the rest of an address such as `127.0.0.1:4222` or `0.0.0.0:-1`.
     fn address(&mut self) -> Step {
         while matches!(self.cursor.next(), '0'..='9' | '.' | ':' | '-') {}
         self.cursor.back();

@@ -1,4 +1,4 @@
-//! Facts taken from nats-server 2.14.5 by running it; `deviations` are ours.
+//! Parser tests. Expected results come from running nats-server 2.14.5, except in `deviations`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -14,7 +14,7 @@ use std::path::Path;
 
 use crate::{Error, Map, Node, Source, Value, parse_bytes};
 
-/// Files and variables of one test.
+/// In-memory files and environment variables.
 #[derive(Default)]
 struct Given {
     files: HashMap<&'static str, &'static str>,
@@ -61,7 +61,7 @@ fn error(text: &str) -> String {
     parse_with(text, &Given::default()).unwrap_err().to_string()
 }
 
-/// The value as JSON, the shortest way to say what is expected.
+/// Parses `text` and returns it as JSON, for compact assertions.
 fn json(text: &str) -> String {
     parse(text).canonical_json().trim_end().to_owned()
 }

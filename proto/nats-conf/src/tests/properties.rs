@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::Given;
 use crate::{Map, Value, parse_bytes};
 
-/// A document as its writer means it.
+/// A generated document: the expected parse result.
 #[derive(Clone, Debug)]
 enum Doc {
     Text(String),
@@ -34,7 +34,7 @@ fn doc() -> impl Strategy<Value = Doc> {
 
 fn write(doc: &Doc, out: &mut String, separator: &str, end: &str) {
     match doc {
-        // NUL ends a text, so it cannot stand in one.
+        // NUL ends the input, so a string cannot contain it.
         Doc::Text(text) => out.push_str(&format!("'{}'", text.replace('\0', ""))),
         Doc::Switch(on) => out.push_str(if *on { "on" } else { "False" }),
         Doc::Number(number) => out.push_str(&number.to_string()),

@@ -86,7 +86,7 @@ fn what_starts_like_a_number_may_be_a_string() {
     ] {
         assert_eq!(json(&format!("foo = {text},")), format!(r#"{{"foo":"{text}"}}"#));
     }
-    // The trap of the grammar: minutes need quotes.
+    // A pitfall of the grammar: `m` means million, so minutes need quotes.
     assert_eq!(json("foo = 2m"), r#"{"foo":2000000}"#);
 }
 
@@ -247,6 +247,6 @@ fn a_later_value_replaces_an_earlier_one() {
 
 #[test]
 fn a_key_without_a_value_takes_its_map() {
-    // nats-server gives `b` the map that was `a`'s, and `a` nothing.
+    // nats-server assigns the enclosing map to `b`, and drops `a`.
     assert_eq!(json("a { b = }\n c = 1"), r#"{"b":{},"c":1}"#);
 }

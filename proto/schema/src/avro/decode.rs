@@ -36,7 +36,7 @@ impl<'a> Decoder<'a> {
                 .map_err(|_| mismatch("int is out of range"))?
                 .into(),
             Type::Long => take_zigzag(&mut self.data)?.into(),
-            // Through text, so that 0.1 does not become 0.10000000149.
+            // Convert through text, so that 0.1 does not become 0.10000000149.
             Type::Float => float(
                 f32::from_le_bytes(self.array()?)
                     .to_string()

@@ -105,7 +105,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// Tries `{"type": value}` by full name, then by simple name, and then the bare value.
+    /// Encodes a union value. Tries `{"type": value}` by full name, then by simple name, and then the bare value.
     fn union(&mut self, branches: &[TypeId], value: &Value) -> Outcome {
         let (types, budget, start) = (self.types, self.budget, self.out.len());
         budget.spend(STEP * branches.len())?;

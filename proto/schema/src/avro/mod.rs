@@ -49,7 +49,7 @@ enum Type {
 #[derive(Debug)]
 struct Name {
     full: String,
-    /// As written: an alias without a dot is in the type's namespace.
+    /// Aliases as written. One without a dot is in the type's namespace.
     aliases: Vec<String>,
 }
 
@@ -75,7 +75,7 @@ impl Schema {
 }
 
 impl Type {
-    /// Also the type's label in a JSON-encoded union.
+    /// The type's name, which is also its label in a JSON-encoded union.
     fn name(&self) -> &str {
         match self {
             Self::Null => "null",
@@ -94,7 +94,7 @@ impl Type {
     }
 }
 
-/// The namespace and the simple name.
+/// Splits a name into its namespace and simple name. An unqualified name is in `enclosing`.
 fn split_name<'a>(name: &'a str, enclosing: &'a str) -> (&'a str, &'a str) {
     name.rsplit_once('.').unwrap_or((enclosing, name))
 }

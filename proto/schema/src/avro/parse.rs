@@ -9,7 +9,7 @@ use crate::{Dependency, Error, MAX_NAME_BYTES, invalid, parse_json};
 
 type Object = Map<String, Value>;
 
-/// The first types of every schema.
+/// Primitive types, which occupy the first type IDs of every schema.
 const PRIMITIVES: [Type; 8] = [
     Type::Null,
     Type::Boolean,
@@ -25,7 +25,7 @@ const PRIMITIVES: [Type; 8] = [
 struct Parser {
     types: Vec<Type>,
     named: HashMap<String, TypeId>,
-    /// Types before this one belong to dependencies, and may be defined again.
+    /// First type ID of the current document. Earlier types belong to dependencies, and may be redefined.
     first_own: TypeId,
     illegal_name: Option<String>,
 }
@@ -189,7 +189,7 @@ impl Parser {
                 });
             }
             _ => {
-                // The fields may refer to the record.
+                // Register the record before parsing its fields, which may refer to it.
                 self.add(Type::Record(name, Vec::new()));
                 let parsed = array(object, "fields")?
                     .iter()
@@ -318,7 +318,7 @@ fn print_aliases(aliases: &[String]) -> Option<(&'static str, String)> {
     (!aliases.is_empty()).then(|| ("aliases", Value::from(aliases).to_string()))
 }
 
-/// Appends the attributes that are neither present nor reserved, in sorted order.
+/// Appends the object's remaining attributes in sorted order, skipping those that are already present or reserved.
 fn with_properties<'a>(
     mut attributes: Vec<(&'a str, String)>,
     object: &'a Object,

@@ -1,4 +1,4 @@
-//! Whether a reader accepts what a writer allows, decided structurally.
+//! JSON Schema compatibility: decides structurally whether a reader accepts every value that a writer allows.
 //!
 //! As in Confluent's registry, a property may become required if it has a default or no schema, a list cannot become a tuple,
 //! `oneOf` counts as `anyOf`, and the schemas of `if`, `contains` and `propertyNames` are not compared.
@@ -14,7 +14,7 @@ use crate::budget::{At, Budget, Memo, Outcome, STEP, ensure, mismatch};
 struct Comparison<'a> {
     reader: &'a Schema,
     writer: &'a Schema,
-    /// The two are swapped, inside `not`.
+    /// Reader and writer are swapped, as they are inside `not`.
     is_reversed: bool,
     policy: Policy,
     budget: &'a Budget,
@@ -39,7 +39,7 @@ impl Comparison<'_> {
         self.reads_as(reader, writer, ALL_TYPES)
     }
 
-    /// Considers only the writer's values of these types.
+    /// Like [`can_read`](Self::can_read), but considers only the writer's values of `types`.
     fn reads_as(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
         self.memo
             .compare((reader, writer, types, self.is_reversed), self.budget, || {

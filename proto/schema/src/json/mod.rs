@@ -18,10 +18,10 @@ use crate::budget::{Budget, OBJECT, Outcome, STEP, mismatch};
 
 /// An index into [`Schema::nodes`].
 type NodeId = usize;
-/// The first node of every schema is [`Node::Any`].
+/// ID of the first node of every schema, which is [`Node::Any`].
 const ANY: NodeId = 0;
 
-/// A set of JSON types.
+/// A bit set of JSON types.
 type Types = u8;
 const NULL: Types = 1;
 const BOOLEAN: Types = 2;
@@ -46,9 +46,9 @@ const TYPE_NAMES: [(&str, Types); 7] = [
 pub struct Schema {
     nodes: Vec<Node>,
     root: NodeId,
-    /// Validation must track which members were evaluated.
+    /// The schema uses `unevaluatedItems` or `unevaluatedProperties`, so validation must track which members were evaluated.
     has_unevaluated: bool,
-    /// A pattern that cannot be evaluated, so that no data can be validated.
+    /// A pattern that the regex engine cannot evaluate. If set, all validation fails.
     unsupported_pattern: Option<String>,
     pub title: Option<String>,
     pub memory_bytes: usize,
@@ -76,7 +76,7 @@ enum Node {
 #[derive(Debug, Default)]
 struct Typed {
     types: Types,
-    /// Without `type`, comparison assumes the types that the other keywords apply to.
+    /// The types that comparison assumes: `type` or, without it, the types that the other keywords apply to.
     intended_types: Types,
     bounds: Vec<Bound>,
     multiple_of: Option<f64>,
@@ -120,7 +120,7 @@ impl Bound {
     }
 }
 
-/// Tolerates the rounding of decimal fractions: 0.3 is a multiple of 0.1.
+/// Whether `number` is a multiple of `factor`, tolerating the rounding of decimal fractions: 0.3 is a multiple of 0.1.
 fn is_multiple(number: f64, factor: f64) -> bool {
     let quotient = number / factor;
     number % factor == 0.0
@@ -128,11 +128,12 @@ fn is_multiple(number: f64, factor: f64) -> bool {
             && (quotient - quotient.round()).abs() <= quotient.abs() * 2.0 * f64::EPSILON)
 }
 
-/// A text that is equal for equal values, such as 1 and 1.0.
+/// Returns a canonical text that is the same for equal values, such as 1 and 1.0.
 fn canonical(value: &Value) -> String {
     match value {
         Value::Number(number) if number.is_f64() => match number.as_f64() {
-            // Only these can equal a 64-bit integer. The others keep their exponent: 1e308 has 309 digits.
+            // Only whole numbers below 1e20 can equal a 64-bit integer. Larger ones keep their exponent: 1e308 would have 309
+            // digits.
             Some(whole) if whole.fract() == 0.0 && whole.abs() < 1e20 => (whole + 0.0).to_string(),
             _ => number.to_string(),
         },
@@ -167,7 +168,7 @@ pub fn encode(schema: &Schema, value: &Value, budget: &Budget, out: &mut Vec<u8>
     serde_json::to_writer(out, value).map_err(mismatch)
 }
 
-/// Like Confluent's deserializer, it does not validate.
+/// Parses JSON data. Like Confluent's deserializer, it does not validate against the schema.
 pub fn decode(body: &[u8], budget: &Budget) -> Outcome<Value> {
     let cost = |byte: &u8| match byte {
         b'{' => OBJECT,

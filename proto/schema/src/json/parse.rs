@@ -15,7 +15,7 @@ use crate::budget::{OBJECT, STEP};
 use crate::{Dependency, Error, invalid, parse_json};
 
 const MAX_MEMORY_BYTES: usize = 64 << 20;
-/// Each type's lower and upper bound.
+/// The keywords for each type's lower and upper bound.
 const BOUNDS: [(Types, [&str; 2]); 4] = [
     (NUMBER, ["minimum", "maximum"]),
     (STRING, ["minLength", "maxLength"]),
@@ -277,7 +277,7 @@ fn bounds(schema: &Value) -> Result<Vec<Bound>, Error> {
                 }))
             })
         };
-        // In draft 4, it is a flag on `minimum` or `maximum`.
+        // In draft 4, `exclusiveMinimum` and `exclusiveMaximum` are boolean flags on `minimum` and `maximum`.
         let flag = schema[exclusive].as_bool();
         if flag.is_none() {
             add(exclusive, NUMBER, true)?;

@@ -5,13 +5,13 @@ use regex::{Regex, RegexBuilder};
 use crate::budget::{Budget, Outcome, STEP};
 
 const MAX_PATTERN_BYTES: usize = 4096;
-/// The engine does not report a program's size, so it is estimated by the first limit that suffices.
+/// The regex engine does not report a program's size, so it is estimated as the first of these limits that suffices.
 const SIZE_LIMITS: [usize; 4] = [4 << 10, 32 << 10, 256 << 10, 2 << 20];
 
 #[derive(Debug)]
 pub struct Pattern {
     pub text: String,
-    /// `None` if it is too large, or needs look-around or backreferences.
+    /// `None` if the pattern is too large, or needs look-around or backreferences.
     regex: Option<Regex>,
     pub size: usize,
 }
@@ -50,7 +50,8 @@ impl Pattern {
     }
 }
 
-/// In ECMA-262, `\d` and `\w` are ASCII, classes have no nesting or set operators, and there are no inline flags.
+/// Translates an ECMA-262 pattern to the regex crate's syntax. In ECMA-262, `\d` and `\w` are ASCII, classes have no nesting or
+/// set operators, and there are no inline flags.
 fn translate(text: &str) -> String {
     let (mut out, mut chars, mut in_class) = (String::new(), text.chars(), false);
     while let Some(c) = chars.next() {
@@ -64,7 +65,8 @@ fn translate(text: &str) -> String {
                 other => out.extend([c].into_iter().chain(other)),
             },
             '[' | '&' | '~' if in_class => out.extend(['\\', c]),
-            // Case folding of large classes is slow, and not covered by the size limit. The doubled `?` is a syntax error.
+            // Reject inline flags by doubling the `?`, which is a syntax error. Case folding of large classes is slow, and the
+            // size limit does not cover it.
             '(' if !in_class
                 && chars
                     .as_str()

@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use crate::{Error, MAX_NAME_BYTES, invalid};
 
-/// What a subschema inherits from the schemas around it.
+/// The base URL and dialect that a subschema inherits from its enclosing schemas.
 #[derive(Clone, Default)]
 struct Scope {
     base: Rc<str>,
-    /// From draft 2019-09 on, the siblings of `$ref` apply.
+    /// Draft 2019-09 or later, in which the sibling keywords of `$ref` apply.
     is_modern: bool,
 }
 
@@ -96,7 +96,7 @@ impl<'a> Resolver<'a> {
             .get(&ptr::from_ref(from))
             .map_or("", |scope| &scope.base);
         let (url, fragment) = reference.split_once('#').unwrap_or((reference, ""));
-        // A dependency may be named by the relative URL.
+        // Also try without the base, because a dependency may be registered under the relative URL.
         let target = [base, ""].into_iter().find_map(|base| {
             let document = *self.targets.get(&join(base, url))?;
             if fragment.is_empty() || fragment.starts_with('/') {

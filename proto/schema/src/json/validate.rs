@@ -35,7 +35,7 @@ impl Validator<'_> {
         Ok(seen)
     }
 
-    /// Like [`check`](Self::check), where a mismatch is not a failure.
+    /// Like [`check`](Self::check), but returns `false` for a mismatch instead of failing.
     fn test(&self, id: NodeId, value: &Value, seen: &mut Evaluated) -> Outcome<bool> {
         let is_match = self
             .check(id, value)

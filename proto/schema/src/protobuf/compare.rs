@@ -39,7 +39,8 @@ pub fn compare(reader: &FileDescriptor, writer: &FileDescriptor, budget: &Budget
 fn message(reader: &MessageDescriptor, writer: &MessageDescriptor, pending: &mut Pending) -> Outcome {
     let oneof = |field: &FieldDescriptor| oneof_index(field.field_descriptor_proto());
     let is_optional = |field: &FieldDescriptor| field.cardinality() != Cardinality::Required;
-    // For each oneof of the reader, where the writer has its members. They must have excluded each other already.
+    // For each oneof of the reader, the writer's oneof or plain field that its members come from. They must already have been
+    // mutually exclusive in the writer.
     let (mut origins, mut kept_oneofs) = (HashMap::new(), HashSet::new());
     for read in reader.fields() {
         let Some(written) = writer.get_field(read.number()) else {
@@ -129,7 +130,7 @@ fn local_name(message: &MessageDescriptor) -> &str {
     message.full_name()[message.package_name().len()..].trim_start_matches('.')
 }
 
-/// One representative of the types that can read each other.
+/// Maps a type to one representative of its wire-compatible group.
 fn encoding(kind: Kind) -> Kind {
     match kind {
         Kind::Int32 | Kind::Uint32 | Kind::Uint64 | Kind::Bool | Kind::Enum(_) => Kind::Int64,

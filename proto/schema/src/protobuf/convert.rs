@@ -1,4 +1,4 @@
-//! Protobuf's JSON mapping to and from its binary encoding, behind Confluent's message indexes.
+//! Converts between Protobuf's JSON mapping and its binary encoding, prefixed with Confluent's message indexes.
 
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -55,7 +55,7 @@ pub fn decode(file: &FileDescriptor, mut data: &[u8], budget: &Budget) -> Outcom
     let message = decode_message(descriptor, data, budget, 0)?;
     inspect(&message, budget, 0)?;
     let options = SerializeOptions::new().skip_default_fields(false);
-    // Through text, so that a float's 0.1 does not become 0.10000000149.
+    // Convert through text, so that a float's 0.1 does not become 0.10000000149.
     let mut serializer = serde_json::Serializer::new(Vec::new());
     message
         .serialize_with_options(&mut serializer, &options)

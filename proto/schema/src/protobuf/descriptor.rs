@@ -1,4 +1,4 @@
-//! Bringing a binary descriptor into the form that the parser yields, in which all options are uninterpreted.
+//! Converts a binary descriptor to the form that the text parser produces, in which all options are uninterpreted.
 
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, ReflectMessage, Value};
 use prost_types::uninterpreted_option::NamePart;
@@ -9,7 +9,7 @@ use super::print::quote;
 use crate::budget::Budget;
 use crate::{Error, invalid};
 
-/// Custom options that `pool` does not define are dropped.
+/// Decodes a binary file descriptor. Custom options that `pool` does not define are dropped.
 pub fn decode(bytes: &[u8], pool: &DescriptorPool) -> Result<FileDescriptorProto, Error> {
     let standard = FileDescriptorProto::default().descriptor();
     let extended = pool.get_message_by_name(standard.full_name());
@@ -45,7 +45,7 @@ fn uninterpret(message: &mut DynamicMessage) -> Result<(), Error> {
                         });
                     }
                 }
-                // The field has the same number in all option messages.
+                // `uninterpreted_option` has the same field number in all option messages, so any of them can carry it.
                 let carrier = prost_types::OneofOptions {
                     uninterpreted_option: list,
                 };
@@ -61,7 +61,7 @@ fn uninterpret(message: &mut DynamicMessage) -> Result<(), Error> {
     Ok(())
 }
 
-/// Each value that is set: the field's name, whether it is an extension, and the value in text format.
+/// Lists each value that is set: the field's name, whether it is an extension, and the value in text format.
 fn members(message: &DynamicMessage) -> Vec<(String, bool, String)> {
     let fields = message
         .fields()
@@ -78,7 +78,7 @@ fn members(message: &DynamicMessage) -> Vec<(String, bool, String)> {
     .collect()
 }
 
-/// Unlike prost-reflect's text format, this orders map entries.
+/// Formats a value as text-format literals. Unlike prost-reflect's formatter, this sorts map entries.
 fn literals(value: &Value, kind: &Kind) -> Vec<String> {
     let text = match (value, kind) {
         (Value::List(items), _) => return items.iter().flat_map(|item| literals(item, kind)).collect(),

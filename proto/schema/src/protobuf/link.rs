@@ -14,7 +14,7 @@ pub const ROOT: &str = "default";
 const BUILT_IN: &str = include_str!("built_in.txt");
 const DESCRIPTOR: &str = "google/protobuf/descriptor.proto";
 const MAX_IMPORT_DEPTH: usize = 100;
-/// The pool follows every path of public imports, which can be exponentially many.
+/// Limit on public import paths. The descriptor pool follows every path, and there can be exponentially many.
 const MAX_PUBLIC_PATHS: usize = 256;
 
 #[derive(Clone)]
@@ -95,7 +95,8 @@ impl<'a> Linker<'a> {
             .ok_or_else(|| invalid("the file was not linked"))
     }
 
-    /// Confluent's registry also finds types in a reference whose name differs from the import's. This file re-exports them.
+    /// Builds a placeholder for an unknown import, which re-exports the dependencies before `importer`. Confluent's registry
+    /// also finds types in a reference whose name differs from the import's.
     fn stand_in(&self, importer: &str) -> Option<FileDescriptorProto> {
         let names = self.dependencies.iter().map(|dependency| dependency.name.clone());
         let dependency: Vec<_> = names.take_while(|name| name != importer).collect();
@@ -150,7 +151,8 @@ fn built_in_files() -> impl Iterator<Item = (&'static str, &'static str)> {
         .filter_map(|file| file.split_once('\n'))
 }
 
-/// `option map_entry = true` can be written by hand, and prost-reflect panics on malformed entries.
+/// Validates a map entry message. `option map_entry = true` can be written by hand, and prost-reflect panics on malformed
+/// entries.
 fn is_valid_entry(entry: &MessageDescriptor) -> bool {
     let singular = |number| {
         entry

@@ -18,7 +18,7 @@ pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<(FileDescriptor,
     let mut linker = link::Linker::new(dependencies);
     let file = linker.read(text)?;
     let text = print::print(&file);
-    // The canonical text is what gets stored, so it must be what is known to work.
+    // Link the canonical text instead of the input, because that is what gets stored and must be known to work.
     Ok((linker.link(link::ROOT, source::parse(&text)?, 0)?, text))
 }
 
@@ -26,7 +26,7 @@ pub fn serialize(file: &FileDescriptor) -> String {
     BASE64_STANDARD.encode(file.encode_to_vec())
 }
 
-/// Messages keep their order, because records name them by index.
+/// Prints the file in normalized order. Messages keep their order, because records refer to them by index.
 pub fn normalize(file: &FileDescriptor) -> Result<String, Error> {
     let mut file = descriptor::decode(&file.encode_to_vec(), file.parent_pool())?;
     descriptor::sort(&mut file);

@@ -27,14 +27,14 @@ struct Printer {
     out: String,
     indent: usize,
     is_proto3: bool,
-    /// An empty line precedes the next one, unless that is the first or last of a block.
+    /// Print an empty line before the next line, unless that is the first or last of a block.
     has_gap: bool,
 }
 
-/// The messages of one scope. Records name a message by its index, which counts those that map and group fields declare, so
-/// the two kinds must stay interleaved.
+/// The messages of one scope. Records refer to a message by its index, which also counts the inline messages of map and group
+/// fields, so both kinds must be printed in their original order.
 struct Nested<'a> {
-    /// `None` is the place of an inline message.
+    /// Messages in declaration order; `None` marks an inline message.
     order: VecDeque<Option<&'a DescriptorProto>>,
     inline: HashMap<&'a str, &'a DescriptorProto>,
 }
@@ -178,7 +178,7 @@ impl Printer {
         }
     }
 
-    /// Prints the messages that come before those which these fields declare.
+    /// Prints the messages that precede the inline messages of `fields`.
     fn preceding_messages<'a>(
         &mut self,
         fields: impl Iterator<Item = &'a FieldDescriptorProto>,
@@ -224,7 +224,7 @@ impl Printer {
         });
     }
 
-    /// A oneof is printed in the place of its first member.
+    /// Prints a message's fields. A oneof is printed at the position of its first member.
     fn fields(&mut self, message: &DescriptorProto, nested: &mut Nested<'_>) {
         let mut oneofs: HashMap<_, Vec<_>> = HashMap::new();
         for field in &message.field {
@@ -261,7 +261,7 @@ impl Printer {
         let mut options = options!(field);
         options.extend(field.default_value.as_ref().map(|value| match field.r#type() {
             Type::String => format!("default = {}", quote(value.as_bytes())),
-            // A descriptor has it escaped already.
+            // A descriptor stores a bytes default already escaped.
             Type::Bytes => format!("default = \"{value}\""),
             _ => format!("default = {value}"),
         }));
@@ -310,7 +310,7 @@ impl Printer {
     }
 }
 
-/// Ignores the synthetic oneof of a proto3 `optional` field.
+/// The index of a field's oneof, ignoring the synthetic oneof of a proto3 `optional` field.
 pub fn oneof_index(field: &FieldDescriptorProto) -> Option<i32> {
     field.oneof_index.filter(|_| !field.proto3_optional())
 }

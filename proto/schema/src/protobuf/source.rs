@@ -1,4 +1,4 @@
-//! Parsing `.proto` text, within the limits that the parser and the linker lack.
+//! Parses `.proto` text, enforcing the limits that the parser and the linker lack.
 
 use std::str::Chars;
 
@@ -10,15 +10,15 @@ use crate::{Error, MAX_NAME_BYTES, MAX_SCHEMA_BYTES, invalid};
 const MAX_NESTING: usize = 32;
 /// Bounds the parser's recursion even if its error recovery skips closing braces.
 const MAX_BLOCKS: usize = 8192;
-/// Options or ranges of one element. The linker takes quadratic time for them.
+/// Maximum options or ranges of one element. The linker takes quadratic time for them.
 const MAX_LIST: usize = 1024;
 
-/// Type names are left as written, and options uninterpreted.
+/// Parses a file, leaving type names as written and options uninterpreted.
 pub fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
     if text.len() > MAX_SCHEMA_BYTES {
         return Err(Error::TooLarge);
     }
-    // The debug format has the line and column.
+    // The error's debug format includes the line and column.
     let mut file =
         protox_parse::parse("schema", &scan(text)?).map_err(|error| invalid(format!("{error:?}")))?;
     file.source_code_info = None;
@@ -39,7 +39,7 @@ pub fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
     }
 }
 
-/// Checks the nesting, and removes comments so that the parser cannot see brackets that this did not.
+/// Checks the nesting, and removes comments so that the parser sees exactly the brackets that were checked.
 fn scan(text: &str) -> Result<String, Error> {
     let (mut out, mut chars, mut open, mut blocks) = (String::new(), text.chars(), Vec::new(), 0);
     // The parser copies the options of `extensions 1, 2 [..]` for each range.
@@ -105,7 +105,7 @@ fn skip_string(chars: &mut Chars<'_>, quote: char) -> Option<()> {
     }
 }
 
-/// Returns the length of the qualified name.
+/// Checks the length of a qualified name, and returns it.
 fn check_name(prefix: usize, name: &str) -> Result<usize, Error> {
     let length = Some(prefix + 1 + name.len()).filter(|length| *length <= MAX_NAME_BYTES);
     length.ok_or_else(|| invalid(format!("a qualified name exceeds {MAX_NAME_BYTES} bytes")))

@@ -116,7 +116,7 @@ fn expansion_is_bounded() {
     });
 }
 
-/// A schema, and a value of it.
+/// Generates a schema and a value that matches it.
 fn typed_value() -> impl Strategy<Value = (Value, Value)> {
     let leaf = prop_oneof![
         any::<bool>().prop_map(|value| (json!("boolean"), json!(value))),

@@ -28,7 +28,7 @@ fn framed(body: &[u8]) -> Vec<u8> {
     [&[0, 0, 0, 0, 7], body].concat()
 }
 
-/// `expected` is how the reason starts, or empty if the reader is compatible.
+/// Asserts the compatibility result. `expected` is the start of the reason, or empty if the reader is compatible.
 #[track_caller]
 fn check(reader: &Schema, writer: &Schema, expected: &str) {
     let reason = reader

@@ -1,12 +1,11 @@
-//! What follows a method that carries a message: a header frame with its properties, and the body in as many frames as it
-//! takes.
+//! Message content, which follows a content-bearing method: a header frame with the properties, then the body frames.
 
 use crate::field::{Field, Reader, Writer};
 use crate::{Frame, FrameKind, Method, MethodId, ProtocolError, ReplyCode, ShortBytes, Table};
 
 macro_rules! properties {
     ($($(#[$doc:meta])* $bit:literal $name:ident: $kind:ty,)*) => {
-        /// The properties of a message. Most mean something to applications alone.
+        /// The basic properties of a message. Most are meaningful only to applications.
         #[derive(Clone, Copy, Debug, Default, PartialEq)]
         pub struct Properties<'a> {
             $($(#[$doc])* pub $name: Option<$kind>,)*
@@ -43,28 +42,28 @@ properties! {
     15 content_type: ShortBytes<'a>,
     14 content_encoding: ShortBytes<'a>,
     13 headers: Table<'a>,
-    /// 2: persistent.
+    /// 2 means persistent.
     12 delivery_mode: u8,
     11 priority: u8,
     10 correlation_id: ShortBytes<'a>,
     9 reply_to: ShortBytes<'a>,
-    /// Milliseconds in decimal digits, after which the message is worth nothing.
+    /// Message TTL in milliseconds, as a decimal string.
     8 expiration: ShortBytes<'a>,
     7 message_id: ShortBytes<'a>,
-    /// Seconds since 1970.
+    /// Seconds since the Unix epoch.
     6 timestamp: u64,
     5 kind: ShortBytes<'a>,
-    /// The server checks that it is the name of who publishes.
+    /// The server checks that this equals the publisher's user name.
     4 user_id: ShortBytes<'a>,
     3 app_id: ShortBytes<'a>,
     2 cluster_id: ShortBytes<'a>,
 }
 
 impl<'a> Properties<'a> {
-    /// Reads what [`crate::encode::properties`] wrote.
+    /// Parses properties written by [`crate::encode::properties`].
     ///
     /// # Errors
-    /// `raw` is something else.
+    /// `raw` is not a valid property list.
     pub fn parse(raw: &'a [u8]) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(raw);
         let properties = reader.field()?;
@@ -101,12 +100,12 @@ impl<'a> ContentHeader<'a> {
     }
 }
 
-/// What a channel is in the middle of. Frames of other channels may come in between.
+/// The kind of frame that a channel expects next. Frames of other channels may be interleaved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expected {
     #[default]
     Method,
-    /// The header of what this method carries.
+    /// The content header for this method.
     Header(MethodId),
     Body {
         of: MethodId,
@@ -114,21 +113,21 @@ pub enum Expected {
     },
 }
 
-/// What a frame brought.
+/// The decoded content of one frame.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Part<'a> {
     Method(Method<'a>),
     Header(ContentHeader<'a>),
-    /// The next piece of the body.
+    /// The next part of the body.
     Body(&'a [u8]),
 }
 
 impl Expected {
-    /// Reads the next frame of the channel; a heartbeat is of none. When `Method` is expected again, the last method is there
-    /// with all that belongs to it.
+    /// Decodes the channel's next frame; heartbeats belong to no channel. When the state returns to `Method`, the last method
+    /// and its content are complete.
     ///
     /// # Errors
-    /// The frame can't be read, or another kind is expected.
+    /// The frame is malformed, or of an unexpected kind.
     #[inline]
     pub fn read<'a>(&mut self, frame: &Frame<'a>) -> Result<Part<'a>, ProtocolError> {
         match (*self, frame.kind) {

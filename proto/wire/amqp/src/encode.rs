@@ -1,26 +1,26 @@
-//! Methods and messages in, bytes out. Everything is appended to `out`.
+//! Encodes methods and messages. All functions append to `out`, except [`body`], which yields slices.
 //!
-//! A method and the properties of a message can't be split over frames: they are sent whole, also above `frame_max`.
+//! A method or a message's properties cannot be split across frames, so they are sent in one frame even above `frame_max`.
 
 use crate::content::Properties;
 use crate::field::{Field, Writer};
 use crate::frame::{FRAME_END, FRAME_HEAD_BYTES, FRAME_OVERHEAD_BYTES};
 use crate::{FrameKind, Method, ProtocolError};
 
-/// What each side sends when it has nothing to say.
+/// A heartbeat frame.
 pub const HEART_BEAT: &[u8; FRAME_OVERHEAD_BYTES] = b"\x08\0\0\0\0\0\0\xce";
 
-/// What follows the payload of each frame.
+/// The frame-end marker that follows each frame's payload.
 pub const END: &[u8] = &[FRAME_END];
 
-/// A method frame.
+/// Appends a method frame.
 pub fn method<'a>(out: &mut Vec<u8>, channel: u16, method: impl Into<Method<'a>>) {
     frame(out, FrameKind::Method, channel, |writer| {
         method.into().write(writer)
     });
 }
 
-/// `connection.close` for a violation.
+/// Appends a `connection.close` that reports a protocol violation.
 pub fn close(out: &mut Vec<u8>, error: &ProtocolError) {
     let close = crate::ConnectionClose {
         reply_code: error.code as u16,
@@ -31,12 +31,12 @@ pub fn close(out: &mut Vec<u8>, error: &ProtocolError) {
     method(out, 0, close);
 }
 
-/// The properties of a message as header frames have them, and as they may be stored.
+/// Appends a message's properties as encoded in a header frame. This form is also used for storage.
 pub fn properties(out: &mut Vec<u8>, properties: &Properties<'_>) {
     properties.write(&mut Writer::new(out));
 }
 
-/// The method and the header of a message. `properties`: encoded ones.
+/// Appends a message's method frame and header frame. `properties` are already encoded.
 pub fn content<'a>(
     out: &mut Vec<u8>,
     channel: u16,
@@ -55,8 +55,8 @@ pub fn content<'a>(
     });
 }
 
-/// The frames of a body: for each of them what stands before its payload, and the payload, which [`END`] follows. An empty
-/// body has none. `max_frame_bytes` is `frame_max`; 0: no limit.
+/// Splits a body into frames, yielding each frame's header and payload. The caller writes [`END`] after each payload. An empty
+/// body has no frames. `max_frame_bytes` is `frame_max`; 0 means no limit.
 pub fn body(
     channel: u16,
     body: &[u8],

@@ -1,17 +1,17 @@
-//! What can be wrong with a client's bytes.
+//! Protocol errors in a client's input.
 
 use thiserror::Error;
 
 use crate::{MethodId, ReplyCode};
 
-/// A violation of the protocol. The connection is closed after any of them, by `connection.close` with these fields.
+/// A protocol violation. The broker always closes the connection, sending these fields in `connection.close`.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("{code} - {what}")]
 pub struct ProtocolError {
     pub code: ReplyCode,
-    /// The violation in plain words.
+    /// Human-readable description of the violation.
     pub what: &'static str,
-    /// The method that was wrong, or whose content was; zeros: none.
+    /// The offending method, or the method whose content was invalid; zeros if there is none.
     pub method: MethodId,
 }
 

@@ -1,4 +1,4 @@
-//! The data types of AMQP, one after the other.
+//! Reading and writing of AMQP's field types.
 
 use std::fmt;
 
@@ -6,12 +6,11 @@ use crate::{ProtocolError, Table};
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 
-/// The longest short string.
 pub const MAX_SHORT_BYTES: usize = u8::MAX as usize;
 
 const SHORT: ProtocolError = ProtocolError::frame("truncated frame");
 
-/// A short string that need not be UTF-8: `correlation-id` and the like are often ids as bytes.
+/// A short string that need not be UTF-8: `correlation-id` and similar fields often hold binary IDs.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShortBytes<'a>(pub &'a [u8]);
 
@@ -21,17 +20,17 @@ impl fmt::Debug for ShortBytes<'_> {
     }
 }
 
-/// A type that fields have. `&str` is a short string and `&[u8]` a long one.
+/// An AMQP field type. `&str` is a short string and `&[u8]` a long string.
 pub(crate) trait Field<'a>: Sized {
     fn read(reader: &mut Reader<'a>) -> Result<Self>;
     fn write(&self, writer: &mut Writer<'_>);
 }
 
-/// What is left of a payload.
+/// Cursor over the unread part of a frame payload.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
-    /// The bits that follow in the last byte, below a 1.
+    /// Unread bits of the last bit-field byte, below a sentinel 1. The value 1 means that none are left.
     bits: u8,
 }
 
@@ -69,7 +68,7 @@ impl<'a> Reader<'a> {
         F::read(self)
     }
 
-    /// Nothing may follow.
+    /// Fails if unread bytes remain.
     pub(crate) fn end(self) -> Result<()> {
         match self.is_empty() {
             true => Ok(()),
@@ -78,10 +77,9 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends fields.
 pub(crate) struct Writer<'o> {
     pub(crate) out: &'o mut Vec<u8>,
-    /// The bits that are used in the last byte; 0: it is no byte of bits.
+    /// Number of bits used in the last byte; 0 if that byte is not a bit field.
     bits: u8,
 }
 
@@ -96,7 +94,7 @@ impl<'o> Writer<'o> {
         self.bits = 0;
     }
 
-    /// What `write` appends, with its length before it.
+    /// Prefixes the output of `write` with its 32-bit length.
     pub(crate) fn with_length(&mut self, write: impl FnOnce(&mut Self)) {
         let start = self.out.len();
         self.bytes(&[0; 4]);
@@ -125,13 +123,13 @@ macro_rules! numbers {
 
 numbers!(u8 u16 u32 u64 i8 i16 i32 i64 f32 f64);
 
-/// Up to eight in a row share a byte, the first in its lowest bit.
+/// Consecutive booleans are packed into one byte, lowest bit first.
 impl<'a> Field<'a> for bool {
     #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<Self> {
         if reader.bits == 1 {
             let [byte] = reader.array()?;
-            // The 1 that marks the end takes the place of the eighth, which no method has.
+            // The sentinel overwrites the eighth bit; no method has eight consecutive booleans.
             reader.bits = byte | 0x80;
         }
         let bit = reader.bits & 1 == 1;
@@ -158,7 +156,7 @@ impl<'a> Field<'a> for ShortBytes<'a> {
         reader.bytes(usize::from(len)).map(Self)
     }
 
-    /// What is too long is cut.
+    /// Truncates to 255 bytes.
     #[inline]
     fn write(&self, writer: &mut Writer<'_>) {
         let bytes = &self.0[..self.0.len().min(MAX_SHORT_BYTES)];
@@ -174,7 +172,7 @@ impl<'a> Field<'a> for &'a str {
         std::str::from_utf8(bytes).map_err(|_| ProtocolError::frame("a short string is not UTF-8"))
     }
 
-    /// What is too long is cut.
+    /// Truncates to 255 bytes, at a character boundary.
     #[inline]
     fn write(&self, writer: &mut Writer<'_>) {
         let mut end = self.len().min(MAX_SHORT_BYTES);

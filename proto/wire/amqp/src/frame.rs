@@ -1,30 +1,31 @@
-//! Bytes in, frames out.
+//! Parsing of the protocol header and of frames.
 
 use crate::ProtocolError;
 
-/// What a client says first. A server that does not speak what the client asked for answers with it and closes.
+/// The first bytes that a client sends. A server that does not support the client's protocol replies with this header and closes
+/// the connection.
 pub const PROTOCOL_HEADER: &[u8; 8] = b"AMQP\0\0\x09\x01";
 
-/// What clients of 0-9 say, which is the same to a server.
+/// The header of AMQP 0-9 clients, which are treated like 0-9-1 clients.
 const PROTOCOL_HEADER_0_9: &[u8; 8] = b"AMQP\x01\x01\0\x09";
 
 /// The last byte of each frame.
 pub(crate) const FRAME_END: u8 = 0xce;
 
-/// Kind, channel and length.
+/// Size of the frame header: type, channel and payload length.
 pub(crate) const FRAME_HEAD_BYTES: usize = 7;
 
-/// What a frame has besides its payload.
+/// Size of a frame without its payload.
 pub const FRAME_OVERHEAD_BYTES: usize = FRAME_HEAD_BYTES + 1;
 
-/// The beginning of a connection.
+/// Result of matching a connection's first bytes against the protocol header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Greeting {
-    /// The protocol header, which takes eight bytes.
+    /// A complete eight-byte protocol header.
     Amqp,
-    /// A part of it.
+    /// A prefix of the protocol header.
     Incomplete,
-    /// Another protocol, or another version of this one.
+    /// Another protocol, or an unsupported AMQP version.
     Other,
 }
 
@@ -57,22 +58,22 @@ pub enum FrameKind {
     HeartBeat = 8,
 }
 
-/// What the start of a buffer holds.
+/// Result of parsing the start of a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed<'a> {
-    /// A whole frame, and how many bytes it took.
+    /// A complete frame and its size on the wire.
     Frame(Frame<'a>, usize),
-    /// A valid beginning. At least `total` bytes are needed in all before parsing again makes sense.
+    /// A valid prefix of a frame. Parse again once the buffer holds at least `total` bytes.
     Incomplete { total: usize },
 }
 
-/// Parses the first frame of `data`. Nothing is kept between calls, and nothing is allocated.
+/// Parses the first frame of `data`, without keeping state or allocating.
 ///
-/// `max_payload_bytes`: `frame_max`, once that is agreed on. It counts the frame with all around its payload, but some
-/// clients fill the payload up to it, and RabbitMQ lets them.
+/// `max_payload_bytes` is the negotiated `frame_max`. By the specification that includes the frame overhead, but some clients
+/// send payloads of the full size, and RabbitMQ accepts them.
 ///
 /// # Errors
-/// What the beginning of a frame tells is an error before the rest is there.
+/// The frame is invalid. An invalid frame header is reported without waiting for the payload.
 #[inline]
 pub fn parse(data: &[u8], max_payload_bytes: usize) -> Result<Parsed<'_>, ProtocolError> {
     let kind = match data.first() {
@@ -134,7 +135,7 @@ mod tests {
             (b"AMQ", Greeting::Incomplete),
             (b"AMQP\0\0\x09\x01", Greeting::Amqp),
             (b"AMQP\x01\x01\0\x09\x01\0\0", Greeting::Amqp),
-            // 1.0, with and without SASL.
+            // AMQP 1.0, without and with SASL.
             (b"AMQP\0\x01", Greeting::Other),
             (b"AMQP\x03\x01\0\0", Greeting::Other),
             (b"GET /", Greeting::Other),

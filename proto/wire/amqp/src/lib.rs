@@ -1,18 +1,18 @@
-//! Sans-io codec of AMQP 0-9-1 with RabbitMQ's extensions: bytes in, frames, methods and messages out, and back.
+//! Sans-I/O codec for AMQP 0-9-1 with RabbitMQ's extensions: converts between bytes and frames, methods and messages.
 //!
-//! | step | |
+//! | Step | Purpose |
 //! |---|---|
-//! | [`greeting`] | whether a connection begins with the protocol header |
-//! | [`parse`] | the next frame of the connection |
-//! | [`Expected::read`] | what it is on its channel: a [`Method`], a [`ContentHeader`] or a piece of a body |
-//! | [`encode`] | methods and messages to bytes |
+//! | [`greeting`] | Checks that a connection starts with the protocol header |
+//! | [`parse`] | Parses the connection's next frame |
+//! | [`Expected::read`] | Interprets a frame on its channel: a [`Method`], a [`ContentHeader`] or part of a body |
+//! | [`encode`] | Encodes methods and messages |
 //!
-//! Owns the shape of frames, methods, properties and field tables, and the reply code of each violation. It must never know
-//! about sockets, users, exchanges or queues. Bodies are slices of what was parsed, and are never copied.
+//! This crate owns the layout of frames, methods, properties and field tables, and the reply code of each violation. It must
+//! never know about sockets, users, exchanges or queues. Bodies are slices of the input and are never copied.
 //!
-//! Reference: <https://www.rabbitmq.com/amqp-0-9-1-reference> and its errata. Where the text and RabbitMQ differ, it is
-//! RabbitMQ that clients were tested with: the types of field tables are its own, a frame that can't be read is a
-//! `FRAME_ERROR`, and short strings of messages may be any bytes.
+//! Reference: <https://www.rabbitmq.com/amqp-0-9-1-reference> and its errata. Where the specification and RabbitMQ differ, this
+//! crate follows RabbitMQ, because clients are tested against it: field tables use its types, an unreadable frame is a
+//! `FRAME_ERROR`, and the short strings of messages may contain any bytes.
 
 mod content;
 pub mod encode;

@@ -1,13 +1,13 @@
-//! The methods of AMQP 0-9-1 with those that RabbitMQ added.
+//! The methods of AMQP 0-9-1, including RabbitMQ's extensions.
 //!
-//! Names, numbers and types are those of RabbitMQ's machine-readable specification, `amqp-rabbitmq-0.9.1.json`.
+//! Names, IDs and types follow RabbitMQ's machine-readable specification, `amqp-rabbitmq-0.9.1.json`.
 
 use std::fmt;
 
 use crate::field::{Field, Reader, Writer};
 use crate::{ProtocolError, ReplyCode, ShortBytes, Table};
 
-/// The numbers of a class and of a method in it.
+/// Class ID and method ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MethodId {
     pub class: u16,
@@ -15,7 +15,7 @@ pub struct MethodId {
 }
 
 impl MethodId {
-    /// What `close` says when no method is to blame.
+    /// Sent in `close` when no method caused the error.
     pub const NONE: Self = Self { class: 0, method: 0 };
 }
 
@@ -50,7 +50,7 @@ macro_rules! methods {
                 }
             }
 
-            /// As the specification writes it, for example `basic.publish`.
+            /// The name in the specification, for example `basic.publish`.
             pub const fn name(&self) -> &'static str {
                 match self {
                     $(Self::$type(_) => $name,)*
@@ -77,7 +77,7 @@ macro_rules! methods {
             }
         }
 
-        /// Numbers, name and fields of each method.
+        /// Class ID, method ID, name and fields of each method.
         #[cfg(test)]
         pub(crate) const ALL: &[(u16, u16, &str, &[(&str, &str)])] = &[
             $(($class, $method, $name, &[$((stringify!($field), stringify!($kind))),*]),)*
@@ -87,7 +87,7 @@ macro_rules! methods {
 
 const UNKNOWN: ProtocolError = ProtocolError::new(ReplyCode::NOT_IMPLEMENTED, "unknown method");
 
-// `ticket` means nothing since 0-9-1.
+// `ticket` is obsolete since 0-9-1.
 methods! {
     10 10 "connection.start" ConnectionStart<'a> {
         version_major: u8, version_minor: u8, server_properties: Table<'a>, mechanisms: &'a [u8], locales: &'a [u8]
@@ -204,10 +204,10 @@ methods! {
 }
 
 impl<'a> Method<'a> {
-    /// Reads the payload of a method frame.
+    /// Parses the payload of a method frame.
     ///
     /// # Errors
-    /// With the numbers of the method, also where it is unknown.
+    /// The method is unknown or malformed. The error carries its class and method IDs.
     #[inline]
     pub fn parse(payload: &'a [u8]) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(payload);
@@ -226,7 +226,7 @@ impl<'a> Method<'a> {
         self.write_fields(writer);
     }
 
-    /// Whether a header and a body follow.
+    /// Whether a content header and a body follow this method.
     pub const fn has_content(&self) -> bool {
         matches!(
             self,

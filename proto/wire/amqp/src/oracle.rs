@@ -1,5 +1,5 @@
-//! Another codec as the oracle: whatever stands in a method, a header or a table, both read all of it, call it the same and
-//! write it back as it was.
+//! Differential tests against another AMQP codec (the oracle). Both must parse generated methods, content headers and tables
+//! completely, use the same field names, and re-encode the same bytes.
 
 use amq_protocol::frame::{AMQPFrame, WriteContext, gen_frame, parse_frame};
 use amq_protocol::protocol::BasicProperties;
@@ -30,7 +30,7 @@ fn number(len: usize) -> Bytes {
     vec(any::<u8>(), len).boxed()
 }
 
-/// A value with the letter of its type.
+/// Generates a field value with its type tag.
 fn value() -> Bytes {
     let typed = |kind: u8, value: Bytes| {
         value
@@ -71,7 +71,7 @@ fn value() -> Bytes {
     .boxed()
 }
 
-/// A table of such values. The oracle sorts the names, so they are sorted here.
+/// Generates a field table, sorted by name because the oracle sorts it.
 fn fields(value: Bytes) -> Bytes {
     proptest::collection::btree_map("[a-z]{1,5}", value, 0..4)
         .prop_map(|fields| {
@@ -82,7 +82,7 @@ fn fields(value: Bytes) -> Bytes {
         .boxed()
 }
 
-/// What means nothing any more: the oracle does not keep it.
+/// Obsolete fields, which the oracle discards.
 const OBSOLETE: [&str; 8] = [
     "ticket",
     "capabilities",
@@ -94,7 +94,7 @@ const OBSOLETE: [&str; 8] = [
     "cluster_id",
 ];
 
-/// The payload of a method, each field as `of` makes it from its name and type. Bits in a row share a byte.
+/// Generates a method payload; `field_strategy` generates each field from its name and type. Consecutive booleans share a byte.
 fn payload(
     (class, method, _, fields): &(u16, u16, &str, &[(&str, &str)]),
     of: fn(&str, &str) -> Bytes,
@@ -129,7 +129,7 @@ fn any_field(name: &str, kind: &str) -> Bytes {
     }
 }
 
-/// Zeros, which are an empty text or table.
+/// Generates zero bytes, which decode as 0, an empty string or an empty table.
 fn no_field(_: &str, kind: &str) -> Bytes {
     number(match kind {
         "u8" | "&'astr" | "ShortBytes<'a>" => 1,
@@ -158,7 +158,7 @@ fn written_by_them(frame: &AMQPFrame) -> Vec<u8> {
         .0
 }
 
-/// The names of fields in the text of a method without any texts, where they stand before colons.
+/// Extracts the field names from the `Debug` output of a method whose strings are all empty.
 fn names(debug: &str) -> Vec<String> {
     let words = debug
         .split([' ', '{', '('])
@@ -202,7 +202,7 @@ proptest! {
         encode::method(&mut wire, 7, ours);
         prop_assert_eq!(&wire, &frame(1, &payload));
         let theirs = theirs(&wire);
-        // There they always write a ticket of 1.
+        // The oracle always writes a ticket of 1 in this method.
         if spec.2 != "access.request-ok" {
             prop_assert_eq!(written_by_them(&theirs), wire, "{}", spec.2);
         }

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// What ends with an error.
+/// The scope that an error closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// `channel.close`: the other channels go on.
+    /// `channel.close`: other channels are unaffected.
     Channel,
     /// `connection.close`.
     Connection,
@@ -21,7 +21,6 @@ macro_rules! reply_codes {
         }
 
         impl ReplyCode {
-            /// `None`: no code has this value.
             pub const fn from_u16(value: u16) -> Option<Self> {
                 match value {
                     $($value => Some(Self::$name),)*
@@ -29,15 +28,15 @@ macro_rules! reply_codes {
                 }
             }
 
-            /// As reply texts begin, for example `NOT_FOUND`.
+            /// The prefix of reply texts, for example `NOT_FOUND`.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => stringify!($name),)*
                 }
             }
 
-            /// What it ends when a method on a channel is refused; on channel 0 that is always the connection. `None`:
-            /// nothing, it is no error.
+            /// The scope that this code closes when a method on a channel is refused; on channel 0 it is always the connection.
+            /// `None` for success.
             pub const fn closes(self) -> Option<Scope> {
                 match self {
                     $(Self::$name => $scope,)*
@@ -56,9 +55,9 @@ const CONNECTION: Option<Scope> = Some(Scope::Connection);
 reply_codes! {
     REPLY_SUCCESS = 200, None;
     CONTENT_TOO_LARGE = 311, CHANNEL;
-    // Of a `basic.return`: the mandatory message went to no queue.
+    // In `basic.return`: a mandatory message was not routed to any queue.
     NO_ROUTE = 312, CHANNEL;
-    // Of a `basic.return`: the immediate message found nobody who takes it.
+    // In `basic.return`: no consumer was ready for an immediate message.
     NO_CONSUMERS = 313, CHANNEL;
     // An operator closes the connection, or the server stops.
     CONNECTION_FORCED = 320, CONNECTION;

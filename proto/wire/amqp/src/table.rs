@@ -7,23 +7,23 @@ use crate::{ProtocolError, ShortBytes};
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 
-/// So many tables and arrays may stand within each other, below the outermost. The Java client reads no more.
+/// Maximum nesting depth of tables and arrays below the outermost table. The Java client has the same limit.
 pub const MAX_DEPTH: usize = 32;
 
-/// Names with values. They were checked when the table was parsed.
+/// An encoded field table, validated when it was parsed.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Table<'a> {
     raw: &'a [u8],
 }
 
-/// Values without names. They were checked when the array was parsed.
+/// An encoded field array, validated when it was parsed.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Array<'a> {
     raw: &'a [u8],
 }
 
-/// What is written has the type that was read, with one exception: `L`, which only some clients know, becomes `l`. To
-/// RabbitMQ both are signed integers of 64 bits.
+/// A field value. It is re-encoded with the type it was read with, except that `L`, which only some clients support, becomes
+/// `l`. RabbitMQ treats both as signed 64-bit integers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value<'a> {
     Bool(bool),
@@ -43,7 +43,7 @@ pub enum Value<'a> {
     },
     /// Seconds since 1970.
     Timestamp(u64),
-    /// A long string: mostly UTF-8, but nobody promises it.
+    /// A long string: usually UTF-8, but not validated.
     Text(&'a [u8]),
     Bytes(&'a [u8]),
     Array(Array<'a>),
@@ -52,21 +52,21 @@ pub enum Value<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// Reads the fields that [`as_bytes`](Table::as_bytes) gave.
+    /// Validates and wraps encoded fields, as returned by [`as_bytes`](Table::as_bytes).
     ///
     /// # Errors
-    /// They are no fields of a table.
+    /// The fields are malformed or nested too deeply.
     pub fn new(raw: &'a [u8]) -> Result<Self> {
         check(raw, true, 0)?;
         Ok(Self { raw })
     }
 
-    /// The fields as they are written, without their length.
+    /// The encoded fields, without the length prefix.
     pub fn as_bytes(&self) -> &'a [u8] {
         self.raw
     }
 
-    /// A table of these fields, whose bytes are put into `buffer`.
+    /// Encodes `fields` into `buffer` and returns them as a table.
     pub fn build<'f>(
         buffer: &'a mut Vec<u8>,
         fields: impl IntoIterator<Item = (&'f str, Value<'f>)>,
@@ -84,13 +84,13 @@ impl<'a> Table<'a> {
         self.raw.is_empty()
     }
 
-    /// In the order in which they were written.
+    /// Iterates over the fields in wire order.
     pub fn iter(&self) -> impl Iterator<Item = (ShortBytes<'a>, Value<'a>)> + use<'a> {
         let mut reader = Reader::new(self.raw);
         std::iter::from_fn(move || Some((reader.field().ok()?, reader.field().ok()?)))
     }
 
-    /// Where a name is there more than once, the first counts.
+    /// Returns the first value with this name.
     pub fn get(&self, name: &str) -> Option<Value<'a>> {
         let (_, value) = self.iter().find(|(found, _)| found.0 == name.as_bytes())?;
         Some(value)
@@ -98,7 +98,7 @@ impl<'a> Table<'a> {
 }
 
 impl<'a> Array<'a> {
-    /// An array of these values, whose bytes are put into `buffer`.
+    /// Encodes `values` into `buffer` and returns them as an array.
     pub fn build<'f>(buffer: &'a mut Vec<u8>, values: impl IntoIterator<Item = Value<'f>>) -> Self {
         buffer.clear();
         let mut writer = Writer::new(buffer);
@@ -115,7 +115,7 @@ impl<'a> Array<'a> {
 }
 
 impl Value<'_> {
-    /// The letter of its type.
+    /// The type tag on the wire.
     fn kind(&self) -> u8 {
         match self {
             Self::Bool(_) => b't',
@@ -138,7 +138,7 @@ impl Value<'_> {
         }
     }
 
-    /// The number, whatever type of integer it came as; `None`: it is none, or above `i64::MAX`.
+    /// Returns an integer of any width, or a timestamp, as `i64`. `None` for other types and for values above `i64::MAX`.
     pub fn integer(&self) -> Option<i64> {
         match *self {
             Self::I8(number) => Some(number.into()),
@@ -153,7 +153,7 @@ impl Value<'_> {
         }
     }
 
-    /// The text, if it is one and UTF-8.
+    /// Returns the value if it is a long string and valid UTF-8.
     pub fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => std::str::from_utf8(text).ok(),
@@ -162,7 +162,7 @@ impl Value<'_> {
     }
 }
 
-/// Walks all values once, so that whoever reads them later finds no mistake.
+/// Validates all values recursively, so that later reads cannot fail.
 fn check(raw: &[u8], has_names: bool, depth: usize) -> Result<()> {
     if depth > MAX_DEPTH {
         return Err(ProtocolError::frame("tables and arrays are nested too deeply"));
@@ -181,7 +181,7 @@ fn check(raw: &[u8], has_names: bool, depth: usize) -> Result<()> {
     Ok(())
 }
 
-/// What is within a table or an array is neither checked nor read.
+/// `read` neither validates nor decodes the contents of nested tables and arrays.
 impl<'a> Field<'a> for Value<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self> {
         let [kind] = reader.array()?;

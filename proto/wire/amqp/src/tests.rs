@@ -1,4 +1,4 @@
-//! Tests: bytes as clients send them, each kind of violation with its code and method, and messages as they are sent.
+//! Codec tests: client frames, the reply code and method of each protocol violation, and the encoding of deliveries.
 
 use proptest::prelude::*;
 
@@ -9,7 +9,7 @@ const PUBLISH: MethodId = MethodId {
     method: 40,
 };
 
-/// `"01 0001"` as bytes; what stands between quotes is text.
+/// Converts hex such as `"01 0001"` to bytes; parts in single quotes are literal text.
 fn bytes(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     for (at, part) in text.split('\'').enumerate() {

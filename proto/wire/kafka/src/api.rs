@@ -1,14 +1,14 @@
-//! What may be asked for, and in which versions.
+//! The supported Kafka APIs and their version ranges.
 
-/// A kind of request.
+/// A request type and its supported versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Api {
     pub key: i16,
     pub name: &'static str,
-    /// The first version that is named to clients.
+    /// The lowest version advertised to clients.
     pub first: i16,
     pub last: i16,
-    /// The first version that is flexible.
+    /// The first version with the flexible encoding (compact lengths and tagged fields).
     flexible: i16,
 }
 
@@ -23,7 +23,7 @@ impl Api {
         }
     }
 
-    /// The api of that number, if there is one here.
+    /// Looks up a supported API by its key.
     pub fn of(key: i16) -> Option<&'static Self> {
         APIS.iter().find(|api| api.key == key)
     }
@@ -43,13 +43,13 @@ macro_rules! apis {
             $(pub const $name: Self = Self::new($key, $text, ($first, $last), $flexible);)*
         }
 
-        /// All that is served.
+        /// All supported APIs.
         pub const APIS: &[Api] = &[$(Api::$name),*];
     };
 }
 
-// Produce and fetch end before the versions that name topics by ids. Versions 0 to 2 of produce are named because librdkafka
-// compresses nothing where they are not; they are refused.
+// Produce and Fetch stop before the versions that identify topics by ID. Produce versions 0 to 2 are advertised only because
+// librdkafka otherwise disables compression; such requests are refused.
 apis! {
     PRODUCE: 0 "Produce" 0..=12 flexible 9;
     FETCH: 1 "Fetch" 4..=12 flexible 12;

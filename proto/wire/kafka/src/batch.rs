@@ -1,22 +1,22 @@
-//! Batches of records, version 2, as they travel and as they are stored.
+//! Version 2 record batches, in the same layout on the wire and in storage.
 //!
-//! `[base offset i64][length i32][leader epoch i32][magic i8][checksum u32][attributes i16][last offset delta i32][first time i64]
-//! [highest time i64][producer i64][its epoch i16][first number i32][count i32][records ...]`. The checksum covers what stands
-//! behind it, so whoever gives a batch its place writes over the first fields, and over nothing else.
+//! `[base offset i64][length i32][leader epoch i32][magic i8][checksum u32][attributes i16][last offset delta i32][first
+//! timestamp i64][max timestamp i64][producer ID i64][producer epoch i16][base sequence i32][count i32][records ...]`. The
+//! checksum covers only the bytes after it, so the base offset and leader epoch can be overwritten without recomputing it.
 
 use crate::compression::Compression;
 use crate::records::Record;
 
-/// Bytes of a batch before its records.
+/// Size of the batch header, which precedes the records.
 pub const HEADER_BYTES: usize = 61;
 
-/// What stands before the bytes that the length counts.
+/// End of the length field, which counts the bytes after it.
 const LENGTH_END: usize = 12;
-/// What depends on where a batch stands.
+/// Size of the header prefix that is rewritten when offsets are assigned: base offset, length and leader epoch.
 const PLACE_BYTES: usize = 16;
 const MAGIC_AT: usize = 16;
 const CHECKSUM_AT: usize = 17;
-/// The checksum covers all from here on.
+/// The checksum covers everything from this position on.
 pub(crate) const COVERED_FROM: usize = 21;
 pub(crate) const MAGIC: u8 = 2;
 
@@ -24,7 +24,6 @@ pub(crate) const APPEND_TIME: i16 = 1 << 3;
 pub(crate) const TRANSACTIONAL: i16 = 1 << 4;
 pub(crate) const CONTROL: i16 = 1 << 5;
 
-/// Why bytes are no batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBatch {
     #[error("truncated batch")]
@@ -41,17 +40,17 @@ pub enum InvalidBatch {
     Framing,
 }
 
-/// A batch, in place.
+/// A record batch, borrowed from its buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batch<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> Batch<'a> {
-    /// The batch that `bytes` begin with, and what stands behind it. Its [checksum](Batch::check) is not looked at.
+    /// Splits `bytes` into the first batch and the remainder. Does not verify the [checksum](Batch::check).
     ///
     /// # Errors
-    /// There is none.
+    /// The batch is truncated, or its format version is not 2.
     pub fn read(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), InvalidBatch> {
         let magic = bytes.get(MAGIC_AT).ok_or(InvalidBatch::Short)?;
         if *magic != MAGIC {
@@ -65,10 +64,10 @@ impl<'a> Batch<'a> {
         Ok((Self { bytes }, rest))
     }
 
-    /// The batch is as its producer made it, and has as many records as offsets.
+    /// Verifies the checksum, the compression framing, and that there is one record per offset.
     ///
     /// # Errors
-    /// It is not.
+    /// The first check that fails.
     pub fn check(&self) -> Result<(), InvalidBatch> {
         let checksum = u32::from_be_bytes(self.field(CHECKSUM_AT));
         if crc32c::crc32c(&self.bytes[COVERED_FROM..]) != checksum {
@@ -88,7 +87,7 @@ impl<'a> Batch<'a> {
         self.bytes
     }
 
-    /// The records as they are compressed.
+    /// The bytes after the header: the records, still compressed if the batch is.
     pub fn packed(&self) -> &'a [u8] {
         &self.bytes[HEADER_BYTES..]
     }
@@ -101,12 +100,12 @@ impl<'a> Batch<'a> {
         self.attributes() & TRANSACTIONAL != 0
     }
 
-    /// It has marks of transactions instead of records.
+    /// Whether this is a control batch, which holds transaction markers instead of data.
     pub fn is_control(&self) -> bool {
         self.attributes() & CONTROL != 0
     }
 
-    /// Its times are those at which a broker stored it.
+    /// Whether the timestamp type is `LogAppendTime`.
     pub fn has_append_time(&self) -> bool {
         self.attributes() & APPEND_TIME != 0
     }
@@ -116,12 +115,12 @@ impl<'a> Batch<'a> {
         i64::from_be_bytes(self.field(0))
     }
 
-    /// The last record's offset, counted from the first one's.
+    /// Offset of the last record, relative to the base offset.
     pub fn last_offset_delta(&self) -> i32 {
         i32::from_be_bytes(self.field(23))
     }
 
-    /// Times of records are counted from here, in milliseconds since the Unix epoch.
+    /// The base of the records' timestamp deltas, in milliseconds since the Unix epoch.
     pub fn first_timestamp_ms(&self) -> i64 {
         i64::from_be_bytes(self.field(27))
     }
@@ -130,7 +129,7 @@ impl<'a> Batch<'a> {
         i64::from_be_bytes(self.field(35))
     }
 
-    /// -1: its producer does not number its records.
+    /// -1 if the producer is not idempotent.
     pub fn producer_id(&self) -> i64 {
         i64::from_be_bytes(self.field(43))
     }
@@ -139,7 +138,7 @@ impl<'a> Batch<'a> {
         i16::from_be_bytes(self.field(51))
     }
 
-    /// The number that the producer gave to the first record.
+    /// The producer's sequence number of the first record.
     pub fn base_sequence(&self) -> i32 {
         i32::from_be_bytes(self.field(53))
     }
@@ -148,7 +147,8 @@ impl<'a> Batch<'a> {
         i32::from_be_bytes(self.field(57))
     }
 
-    /// How a batch begins that stands at `offset`, and so many of its bytes that are no longer needed.
+    /// Returns the header prefix with the given base offset and leader epoch. It replaces the same number of bytes at the start
+    /// of the batch.
     pub fn placed(&self, offset: i64, leader_epoch: i32) -> [u8; PLACE_BYTES] {
         let mut start = [0; PLACE_BYTES];
         start[..8].copy_from_slice(&offset.to_be_bytes());
@@ -157,12 +157,12 @@ impl<'a> Batch<'a> {
         start
     }
 
-    /// The same batch, all of whose records have the time at which it is stored.
+    /// Returns a copy with the `LogAppendTime` timestamp type and the given append time.
     pub fn appended_at(&self, timestamp_ms: i64) -> Vec<u8> {
         self.stamped(self.attributes() | APPEND_TIME, timestamp_ms)
     }
 
-    /// The same batch with a corrected header.
+    /// Returns a copy with the given maximum timestamp.
     pub fn with_max_timestamp(&self, timestamp_ms: i64) -> Vec<u8> {
         self.stamped(self.attributes(), timestamp_ms)
     }
@@ -175,7 +175,7 @@ impl<'a> Batch<'a> {
         bytes
     }
 
-    /// The time of one of its records.
+    /// The timestamp of `record`, according to the batch's timestamp type.
     pub fn timestamp_ms(&self, record: &Record<'_>) -> i64 {
         match self.has_append_time() {
             true => self.max_timestamp_ms(),
@@ -192,13 +192,12 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Writes the checksum of a batch.
 pub(crate) fn seal(bytes: &mut [u8]) {
     let checksum = crc32c::crc32c(&bytes[COVERED_FROM..]);
     bytes[CHECKSUM_AT..COVERED_FROM].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// Zeros where the bytes end before: whoever reads a batch has looked how long it is.
+/// Returns the `N` bytes at `at`, or zeros if they are out of range. `Batch::read` has already checked the length.
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes
         .get(at..)

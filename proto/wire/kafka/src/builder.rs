@@ -1,11 +1,12 @@
-//! Writing batches: of messages that came by other protocols, and of what is left of one whose records were removed.
+//! Builds record batches: from messages published over other protocols, and from the remaining records of a batch after some
+//! were removed.
 
 use std::io;
 
 use crate::batch::{APPEND_TIME, CONTROL, HEADER_BYTES, MAGIC, TRANSACTIONAL, seal};
 use crate::compression::Compression;
 
-/// What a record is made of.
+/// The contents of a record to add to a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     pub timestamp_ms: i64,
@@ -14,7 +15,6 @@ pub struct Entry<'a> {
     pub headers: &'a [(&'a [u8], Option<&'a [u8]>)],
 }
 
-/// Collects records into a batch.
 #[derive(Debug)]
 pub struct BatchBuilder {
     base_offset: i64,
@@ -28,7 +28,7 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// The batch covers offsets from this one on.
+    /// Starts an empty batch at `base_offset`.
     pub fn new(base_offset: i64) -> Self {
         Self {
             base_offset,
@@ -42,13 +42,14 @@ impl BatchBuilder {
         }
     }
 
-    /// A batch with the control record that commits a transaction of nobody. Clients show nothing of it, and count it as consumed.
+    /// Returns a control batch with a commit marker that belongs to no producer. Clients advance past its offset without
+    /// delivering anything.
     pub fn marker(offset: i64) -> Self {
         let mut marker = Self::new(offset);
         marker.attributes = TRANSACTIONAL | CONTROL;
         let commit = Entry {
             timestamp_ms: 0,
-            // A version and a type; a version and the epoch of a coordinator.
+            // The key is a version and the marker type; the value is a version and the coordinator epoch.
             key: Some(&[0, 0, 0, 1]),
             value: Some(&[0; 6]),
             headers: &[],
@@ -57,7 +58,7 @@ impl BatchBuilder {
         marker
     }
 
-    /// Adds a record. Offsets rise.
+    /// Appends a record. Offsets must increase.
     pub fn push(&mut self, offset: i64, entry: &Entry<'_>) {
         if self.count == 0 {
             self.first_timestamp_ms = entry.timestamp_ms;
@@ -85,22 +86,22 @@ impl BatchBuilder {
         self.count == 0
     }
 
-    /// Bytes that the batch has if it ends here.
+    /// The current size of the batch in bytes, uncompressed.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The batch covers offsets up to this one, also where none of them has a record.
+    /// Sets the batch's last offset, which may lie beyond its last record.
     pub fn covers(&mut self, last_offset: i64) {
         self.last_offset = last_offset;
     }
 
-    /// The times of its records are those at which they were stored.
+    /// Sets the timestamp type to `LogAppendTime`.
     pub fn has_append_time(&mut self) {
         self.attributes |= APPEND_TIME;
     }
 
-    /// Ends it compressed, optionally at a level other than the codec's default.
+    /// Finishes the batch with compression. `level` overrides the codec's default.
     ///
     /// # Errors
     /// The compressor fails.
@@ -130,7 +131,7 @@ impl BatchBuilder {
         header.extend_from_slice(&last_offset_delta.to_be_bytes());
         header.extend_from_slice(&self.first_timestamp_ms.to_be_bytes());
         header.extend_from_slice(&max_timestamp_ms.to_be_bytes());
-        // Nobody numbered these records.
+        // No producer: ID, epoch and base sequence are all -1.
         header.extend_from_slice(&[255; 14]);
         header.extend_from_slice(&self.count.to_be_bytes());
         self.bytes[..HEADER_BYTES].copy_from_slice(&header);
@@ -139,7 +140,7 @@ impl BatchBuilder {
     }
 }
 
-/// The sign in the lowest bit, seven bits a byte.
+/// Appends a zigzag-encoded varint.
 fn number(out: &mut Vec<u8>, value: i64) {
     let mut value = ((value << 1) ^ (value >> 63)) as u64;
     while value >= 0x80 {

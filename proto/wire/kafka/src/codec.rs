@@ -1,16 +1,17 @@
-//! Values as they stand in messages: numbers with their highest byte first, texts and lists with their length before them.
+//! Kafka's primitive types: big-endian integers, and length-prefixed strings, bytes and arrays.
 //!
-//! Later versions of each message are *flexible*: lengths are shorter there, and each structure ends with tagged fields.
+//! Later versions of each message are *flexible*: lengths are varints, and each structure ends with tagged fields.
 
 use bytes::Bytes;
 
-/// No text is longer, in any version: what one client sends may go to another one in an older one.
+/// Maximum string length. It also applies to flexible versions, because a string from one client may be sent to another in an
+/// older version.
 const MAX_TEXT_BYTES: usize = i16::MAX as usize;
 
-/// List items of one message, all lists together. One byte of input can decode to an item of a hundred.
+/// Maximum number of list items in one message, over all lists. One byte of input can decode to a 100-byte item.
 const MAX_ITEMS: usize = 1 << 17;
 
-/// Why bytes are no message.
+/// Reason why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     #[error("unexpected end of data")]
@@ -25,7 +26,7 @@ pub enum Malformed {
     TooMany,
 }
 
-/// Takes values from the front of a message of one version.
+/// Decodes the fields of a message in a given version.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -49,7 +50,7 @@ impl<'a> Reader<'a> {
         self.items
     }
 
-    /// What is not taken yet.
+    /// The unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -66,7 +67,7 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
-    /// Seven bits a byte, least significant first, as lengths are written in flexible versions.
+    /// Reads an unsigned varint, the length encoding of flexible versions.
     pub fn varint(&mut self) -> Result<u32, Malformed> {
         let mut value = 0;
         for shift in (0..35).step_by(7) {
@@ -79,7 +80,8 @@ impl<'a> Reader<'a> {
         Err(Malformed::Length)
     }
 
-    /// A length that stands as one more, with 0 for what is not there, or as a number of type `N`, with -1 for that.
+    /// Reads a nullable length. Flexible versions encode length + 1 as a varint, with 0 for null; the others use an `N`, with -1
+    /// for null.
     fn length<N: Value + Into<i64>>(&mut self) -> Result<Option<usize>, Malformed> {
         let length = match self.flexible {
             true => i64::from(self.varint()?) - 1,
@@ -91,7 +93,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A text; `None`: null.
+    /// Reads a nullable string.
     pub fn text(&mut self) -> Result<Option<&'a str>, Malformed> {
         let Some(len) = self.length::<i16>()? else {
             return Ok(None);
@@ -103,7 +105,7 @@ impl<'a> Reader<'a> {
         text.map(Some).map_err(|_| Malformed::Text)
     }
 
-    /// Bytes, in place; `None`: null.
+    /// Reads nullable bytes without copying them.
     pub fn bytes(&mut self) -> Result<Option<&'a [u8]>, Malformed> {
         match self.length::<i32>()? {
             Some(len) => self.take(len).map(Some),
@@ -111,7 +113,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A list; `None`: null.
+    /// Reads a nullable list.
     pub fn list<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, Malformed>,
@@ -119,7 +121,7 @@ impl<'a> Reader<'a> {
         let Some(count) = self.length::<i32>()? else {
             return Ok(None);
         };
-        // No item takes less than a byte. How many are announced says nothing about how many there are.
+        // Each item takes at least one byte. The declared count is untrusted, so nothing is preallocated.
         if count > self.rest.len() {
             return Err(Malformed::Short);
         }
@@ -134,7 +136,7 @@ impl<'a> Reader<'a> {
         Ok(Some(items))
     }
 
-    /// The end of a structure: in flexible versions, fields that nobody here knows.
+    /// Ends a structure: in flexible versions, skips its tagged fields.
     pub fn end(&mut self) -> Result<(), Malformed> {
         if !self.flexible {
             return Ok(());
@@ -148,7 +150,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends values to a message of one version.
+/// Encodes the fields of a message in a given version.
 #[derive(Debug)]
 pub struct Writer<'a> {
     pub out: &'a mut Vec<u8>,
@@ -169,7 +171,7 @@ impl Writer<'_> {
         let length = length.map_or(-1, |length| length as i64);
         match self.flexible {
             true => self.varint((length + 1) as u32),
-            // Texts are no longer than that, and no answer is.
+            // The conversion does not fail: string lengths fit an `i16`, and response sizes an `i32`.
             false => N::try_from(length).unwrap_or_default().write(self),
         }
     }
@@ -184,7 +186,7 @@ impl Writer<'_> {
         self.out.extend_from_slice(bytes.unwrap_or_default());
     }
 
-    /// The length of bytes that go out by themselves, behind this.
+    /// Writes only the length of a bytes field; the caller sends the contents separately.
     pub fn bytes_of(&mut self, length: Option<usize>) {
         self.length::<i32>(length);
     }
@@ -197,7 +199,7 @@ impl Writer<'_> {
             .for_each(|of_list| item(self, of_list));
     }
 
-    /// The end of a structure: we have no tagged fields.
+    /// Ends a structure: in flexible versions, writes an empty set of tagged fields.
     pub fn end(&mut self) {
         if self.flexible {
             self.out.push(0);
@@ -205,7 +207,7 @@ impl Writer<'_> {
     }
 }
 
-/// What may stand in a message.
+/// A type that can be a message field.
 pub trait Value: Sized {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
     fn write(&self, writer: &mut Writer<'_>);
@@ -237,7 +239,7 @@ impl Value for bool {
     }
 }
 
-/// An id as Kafka gives them to topics.
+/// A UUID, such as a topic ID.
 impl Value for [u8; 16] {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         reader.array()
@@ -299,7 +301,7 @@ impl<T: Value> Value for Option<Vec<T>> {
     }
 }
 
-/// A structure that may be null.
+/// A nullable structure.
 impl<T: Value> Value for Option<Box<T>> {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         (i8::read(reader)? >= 0)

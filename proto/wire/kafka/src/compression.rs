@@ -6,7 +6,6 @@ use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
-/// How the records of a batch are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
     None = 0,
@@ -16,16 +15,17 @@ pub enum Compression {
     Zstd = 4,
 }
 
-/// Begins what snappy-java writes: blocks with their lengths. Others write one block and nothing else.
+/// Magic bytes of snappy-java's framing, a series of length-prefixed blocks. Other producers write a single raw block.
 const BLOCKS: &[u8] = b"\x82SNAPPY\0";
-/// Behind it stand two versions.
+/// The magic bytes followed by two version numbers.
 const BLOCKS_HEADER_BYTES: usize = 16;
-/// A block that unpacks to more is taken for damage. Producers make blocks of 32 KiB, or one of the whole batch.
+/// A block that decompresses to more than this is treated as corrupt. Producers write 32 KiB blocks, or one block for the whole
+/// batch.
 const MAX_BLOCK_BYTES: usize = 64 << 20;
 const MAX_SNAPPY_RATIO: usize = 22;
 
 impl Compression {
-    /// What a batch with these attributes has; `None`: none that is known.
+    /// Returns the codec in a batch's attributes, or `None` if it is unknown.
     pub(crate) fn of(attributes: i16) -> Option<Self> {
         Some(match attributes & 7 {
             0 => Self::None,
@@ -85,7 +85,7 @@ impl Compression {
     }
 }
 
-/// What follows a complete frame of independent blocks, the only kind that the Java client reads.
+/// Returns the bytes after a complete LZ4 frame. `None` unless its blocks are independent, as the Java client requires.
 fn after_lz4_frame(packed: &[u8]) -> Option<&[u8]> {
     let ([flags, _], rest) = packed
         .strip_prefix(&[0x04, 0x22, 0x4d, 0x18])?
@@ -104,7 +104,7 @@ fn after_lz4_frame(packed: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Reads both forms of Snappy.
+/// Decompresses Snappy, either raw or in snappy-java's framing.
 struct Snappy<'a> {
     rest: &'a [u8],
     in_blocks: bool,

@@ -2,7 +2,7 @@
 
 use crate::codec::{Malformed, Reader, Value, Writer};
 
-/// What became of something that was asked for.
+/// The error code in a Kafka response; 0 means success.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ErrorCode(pub i16);
 

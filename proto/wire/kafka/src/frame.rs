@@ -1,15 +1,15 @@
-//! Frames: a length, a header, and a message.
+//! Request and response framing: a length prefix, a header and a message body.
 
 use crate::api::Api;
 use crate::codec::{Malformed, Reader, Value, Writer};
 
-/// What stands before each frame: its length, these bytes not counted.
+/// Size of the length prefix. The length does not include the prefix itself.
 pub const FRAME_LENGTH_BYTES: usize = 4;
 
-/// The length of the frame that begins with these bytes; `None`: it can not be told yet.
+/// Reads a frame's length prefix. Returns `None` if the prefix is incomplete.
 ///
 /// # Errors
-/// It is negative.
+/// The length is negative.
 pub fn frame_bytes(start: &[u8]) -> Result<Option<usize>, Malformed> {
     let Some(length) = start.first_chunk() else {
         return Ok(None);
@@ -18,24 +18,23 @@ pub fn frame_bytes(start: &[u8]) -> Result<Option<usize>, Malformed> {
     length.map(Some).map_err(|_| Malformed::Length)
 }
 
-/// A request: what every one has, and its message.
+/// A request header and its undecoded body.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     pub key: i16,
     pub version: i16,
-    /// Comes back with the answer.
+    /// Echoed in the response.
     pub correlation_id: i32,
-    /// What the client calls itself.
     pub client_id: Option<&'a str>,
-    /// `None`: the version is none of those that are served, and what follows can not be read.
+    /// `None` if the API or version is unsupported, so the body cannot be decoded.
     pub body: Option<(&'static Api, Reader<'a>)>,
 }
 
 impl<'a> Request<'a> {
-    /// Reads a frame, behind its length.
+    /// Parses a frame without its length prefix.
     ///
     /// # Errors
-    /// It has no header.
+    /// The header is truncated or malformed.
     pub fn read(frame: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(frame, 0, false);
         let (key, version) = (i16::read(&mut reader)?, i16::read(&mut reader)?);
@@ -50,7 +49,7 @@ impl<'a> Request<'a> {
                 body: None,
             });
         };
-        // This text is written as in old versions in all of them.
+        // The client ID uses the non-flexible encoding in all versions.
         let client_id = reader.text()?;
         let mut body = Reader::new(reader.rest(), version, api.is_flexible(version));
         body.end()?;
@@ -64,14 +63,14 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Appends an answer: its length, its header, and what `write` appends.
+/// Appends a response frame: length prefix, header, and the body written by `write`.
 pub fn answer(out: &mut Vec<u8>, api: (&Api, i16), correlation_id: i32, write: impl FnOnce(&mut Writer<'_>)) {
     let start = out.len();
     write(&mut begin(out, api, correlation_id));
     set_length(&mut out[start..], 0);
 }
 
-/// Appends room for an answer's length, and its header.
+/// Appends a placeholder for the length prefix, and the response header.
 pub(crate) fn begin<'a>(
     out: &'a mut Vec<u8>,
     (api, version): (&Api, i16),
@@ -84,14 +83,14 @@ pub(crate) fn begin<'a>(
         flexible: api.is_flexible(version),
     };
     correlation_id.write(&mut writer);
-    // Who asks for versions does not know ours yet: the header of that answer never changes.
+    // The ApiVersions response header is never flexible: the client does not know the broker's versions yet.
     if api.key != Api::API_VERSIONS.key {
         writer.end();
     }
     writer
 }
 
-/// Notes the length of the frame that `frame` begins with: so many bytes follow it that do not stand there.
+/// Fills in the length prefix of `frame`, counting `extra_bytes` that are sent after this buffer.
 pub(crate) fn set_length(frame: &mut [u8], more: usize) {
     let length = (frame.len() - FRAME_LENGTH_BYTES + more) as i32;
     frame[..FRAME_LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());

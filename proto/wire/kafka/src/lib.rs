@@ -1,11 +1,11 @@
-//! Sans-io codec of Kafka's protocol, server side: bytes in, requests out; answers in, bytes out.
+//! Server-side sans-I/O codec for the Kafka protocol: parses requests and encodes responses.
 //!
-//! Owns the frames, the [messages](messages) in their versions, and [batches of records](Batch) of version 2: read in place, taken
-//! apart one record at a time, and written. It must never know a socket, a topic's place or a group's state.
-//!
+//! Owns framing, the versioned [messages](messages) and version 2 [record batches](Batch), which it reads in place, decodes one
+//! record at a time, and builds. It must not depend on sockets, topic placement or group state.
 //! Reference: <https://kafka.apache.org/protocol> and <https://kafka.apache.org/documentation/#recordbatch>.
 //!
-//! What a request announces is never allocated before it is there. Fields that are tagged are read over, as Kafka means them to be.
+//! Memory is never allocated for a declared length before the data has arrived. Tagged fields are skipped, as the protocol
+//! allows.
 
 mod api;
 mod batch;

@@ -1,4 +1,4 @@
-//! Taking a batch apart, one record at a time, whatever it unpacks to.
+//! Decodes a batch one record at a time, so memory use stays bounded whatever its decompressed size.
 
 use std::borrow::Cow;
 use std::io::{self, Read, Take};
@@ -7,16 +7,16 @@ use crate::batch::{Batch, InvalidBatch};
 use crate::codec::{Malformed, Reader};
 use crate::compression::Compression;
 
-/// What the records of one batch may unpack to in all: a few bytes may announce any amount of zeros.
+/// Maximum decompressed size of a batch. Guards against decompression bombs.
 const MAX_UNPACKED_BYTES: u64 = 256 << 20;
 
-/// Headers of a record: more than fit into an uncompressed batch of the default size.
+/// Maximum headers per record; more than fit into an uncompressed batch of the default size.
 const MAX_HEADERS: i32 = 1 << 20;
-/// Bytes that are unpacked at once.
+/// Bytes decompressed per step.
 const PIECE_BYTES: usize = 32 << 10;
 const MAX_LENGTH_BYTES: usize = 5;
 
-/// Why no more records of a batch can be read.
+/// An error that ends the decoding of a batch.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidRecords {
     #[error(transparent)]
@@ -29,39 +29,38 @@ pub enum InvalidRecords {
     TooLarge,
 }
 
-/// The records of a batch, in order.
+/// Streaming decoder of a batch's records.
 pub struct Records<'a> {
     /// A piece of the decompressed records, or all of an uncompressed batch. It is consumed up to `at`.
     buffer: Cow<'a, [u8]>,
     at: usize,
-    /// `None` once it is exhausted.
+    /// `None` if the batch is uncompressed or fully decompressed.
     decoder: Option<Take<Box<dyn Read + 'a>>>,
     left: i32,
     bytes_left: usize,
     max_record_bytes: usize,
 }
 
-/// What stands where a record should be.
+/// The next record of a batch, unless it was skipped.
 #[derive(Clone, Copy, Debug)]
 pub enum Seen<'r> {
     Record(Record<'r>),
-    /// One that is larger than allowed was passed over.
+    /// The record exceeded `max_record_bytes` and was skipped.
     TooLarge,
 }
 
-/// A record.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'r> {
-    /// Counted from the batch's first time.
+    /// Relative to the batch's first timestamp.
     pub timestamp_delta_ms: i64,
-    /// Counted from the batch's first offset, as its writer says.
+    /// Relative to the batch's base offset, as written by the producer.
     pub offset_delta: i64,
     pub key: Option<&'r [u8]>,
     pub value: Option<&'r [u8]>,
     headers: (i32, Reader<'r>),
 }
 
-/// A header of a record. A name may come several times.
+/// A record header. Names may repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header<'r> {
     pub name: &'r [u8],
@@ -70,7 +69,7 @@ pub struct Header<'r> {
 
 impl<'a> Records<'a> {
     /// # Errors
-    /// It is compressed in a way that is not known, or not as it says.
+    /// The compression type is unknown, or its decoder cannot be created.
     pub fn new(batch: &Batch<'a>, max_record_bytes: usize) -> Result<Self, InvalidRecords> {
         let (buffer, decoder) = match batch.compression()? {
             Compression::None => (batch.packed(), None),
@@ -98,7 +97,7 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Replaces the default cap on decompression, at which the data appears to end.
+    /// Overrides the default limit on decompressed bytes. Data beyond the limit is treated as missing.
     #[must_use]
     pub fn decompressing_up_to(mut self, max_bytes: u64) -> Self {
         if let Some(decoder) = &mut self.decoder {
@@ -107,10 +106,10 @@ impl<'a> Records<'a> {
         self
     }
 
-    /// The next one; `None`: that was all.
+    /// Returns the next record, or `None` after the last.
     ///
     /// # Errors
-    /// It can not be read, and neither can what follows.
+    /// The record cannot be decoded; later records are then unreadable too.
     #[allow(clippy::should_implement_trait, reason = "it lends what it has read")]
     pub fn next(&mut self) -> Result<Option<Seen<'_>>, InvalidRecords> {
         if self.left <= 0 {
@@ -131,7 +130,7 @@ impl<'a> Records<'a> {
         Ok(Some(Seen::Record(Record::read(self.take(length)?)?)))
     }
 
-    /// Call it after the last record.
+    /// Checks that the batch ends after its last record.
     ///
     /// # Errors
     /// More data follows, or the compressed stream ends badly.
@@ -159,7 +158,7 @@ impl<'a> Records<'a> {
         Ok(&self.buffer[self.at - length..self.at])
     }
 
-    /// At least `length` unread bytes, or all that are left.
+    /// Returns at least `length` unread bytes, or all that are left.
     #[inline]
     fn peek(&mut self, length: usize) -> io::Result<&[u8]> {
         if self.buffer.len() - self.at < length {
@@ -186,7 +185,7 @@ impl<'a> Records<'a> {
 impl<'r> Record<'r> {
     fn read(bytes: &'r [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes, 0, false);
-        // Attributes, of which there are none.
+        // Skip the unused attributes byte.
         reader.take(1)?;
         let timestamp_delta_ms = number(&mut reader)?;
         let offset_delta = number(&mut reader)?;
@@ -212,10 +211,10 @@ impl<'r> Record<'r> {
         }
     }
 
-    /// In their order.
+    /// Iterates over the headers in wire order.
     pub fn headers(&self) -> impl Iterator<Item = Header<'r>> + use<'r> {
         let (count, mut reader) = self.headers;
-        // They were read once already.
+        // `read` has validated the headers, so this cannot fail.
         (0..count).map_while(move |_| header(&mut reader).ok())
     }
 }
@@ -226,7 +225,7 @@ fn header<'r>(reader: &mut Reader<'r>) -> Result<Header<'r>, Malformed> {
     Ok(Header { name, value })
 }
 
-/// A number with its sign in the lowest bit, seven bits a byte.
+/// Reads a zigzag-encoded varint.
 fn number(reader: &mut Reader<'_>) -> Result<i64, Malformed> {
     let mut value = 0;
     for shift in (0..70).step_by(7) {
@@ -243,7 +242,7 @@ fn signed(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
-/// Bytes with their length before them; -1: null.
+/// Reads length-prefixed bytes; a length of -1 is null.
 fn part<'r>(reader: &mut Reader<'r>) -> Result<Option<&'r [u8]>, Malformed> {
     match number(reader)? {
         -1 => Ok(None),

@@ -1,18 +1,18 @@
-//! What can be wrong with a client's bytes.
+//! Protocol violations in client input.
 
 use thiserror::Error;
 
 use crate::{ReasonCode, Version};
 
-/// A violation of the protocol. The connection is closed after any of them.
+/// A protocol violation. It always closes the connection.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("{what}")]
 pub struct ProtocolError {
-    /// What MQTT 5 calls it: the code of a DISCONNECT, or of a CONNACK when the packet was a CONNECT.
+    /// The MQTT 5 reason code to send in DISCONNECT, or in CONNACK if the packet was a CONNECT.
     pub code: ReasonCode,
-    /// The violation in plain words, for the log.
+    /// Description for the log.
     pub what: &'static str,
-    /// The version that a broken CONNECT asked for, where that much of it was understood.
+    /// The protocol version of an invalid CONNECT, if parsing got that far.
     pub version: Option<Version>,
 }
 
@@ -33,8 +33,8 @@ impl ProtocolError {
         Self::new(ReasonCode::PROTOCOL_ERROR, what)
     }
 
-    /// The return code of the CONNACK that a client of 3.1 or 3.1.1 gets for its CONNECT; `None`: the connection is
-    /// closed without one.
+    /// The CONNACK return code for a 3.1 or 3.1.1 client whose CONNECT was invalid. `None` if the connection is closed without a
+    /// CONNACK.
     pub fn connack_v3(&self) -> Option<u8> {
         match self.code {
             ReasonCode::UNSUPPORTED_PROTOCOL_VERSION | ReasonCode::CLIENT_IDENTIFIER_NOT_VALID => {

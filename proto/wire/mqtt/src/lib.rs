@@ -1,18 +1,15 @@
-//! Sans-io codec of the MQTT client protocol, server side, in versions 3.1, 3.1.1 and 5.0: bytes in, packets out;
-//! messages and answers in, bytes out.
+//! Server-side sans-I/O codec for MQTT 3.1, 3.1.1 and 5.0: parses client packets and encodes server packets.
 //!
-//! Owns the shape of the packets, what may stand in them and the reason code of each violation. It must never know
-//! about sockets, sessions, subscriptions or limits other than the length of a packet.
+//! Owns the packet formats, their validation and the reason code of each violation. It must not depend on sockets, sessions,
+//! subscriptions, or limits other than the packet size.
+//! Reference: <https://docs.oasis-open.org/mqtt/mqtt/v5.0/mqtt-v5.0.html> and version 3.1.1. Where the specification names no
+//! reason code, an unparsable packet is malformed (0x81), and a parsable but forbidden one is a protocol error (0x82).
 //!
-//! Reference: <https://docs.oasis-open.org/mqtt/mqtt/v5.0/mqtt-v5.0.html> and its 3.1.1. Where the text names no reason
-//! code, a packet that can't be read is malformed (0x81), and one that can but must not be sent is a protocol error
-//! (0x82).
-//!
-//! What the text leaves to the server:
-//! - Control characters and non-characters may stand in texts; U+0000 alone may not.
-//! - Whether a payload is the text that its properties announce is not checked.
-//! - `$share/` begins a shared subscription in 3.x as well.
-//! - A DISCONNECT may have any known reason code, also one that only servers should send.
+//! Choices that the specification leaves to the server:
+//! - Strings may contain control characters and non-characters; only U+0000 is refused.
+//! - A payload marked as UTF-8 is not validated.
+//! - `$share/` starts a shared subscription in 3.x too.
+//! - A client's DISCONNECT may have any known reason code, including those reserved for servers.
 
 pub mod encode;
 mod error;

@@ -1,4 +1,4 @@
-//! What clients send. All slices point into the parsed buffer.
+//! Packets sent by clients. All slices borrow from the parsed buffer.
 
 use crate::{Properties, ReasonCode};
 
@@ -9,7 +9,7 @@ pub enum Version {
     V5,
 }
 
-/// How often a message may arrive.
+/// Delivery guarantee of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QoS {
     #[default]
@@ -19,7 +19,7 @@ pub enum QoS {
 }
 
 impl QoS {
-    /// `None`: above 2.
+    /// Returns `None` for values above 2.
     pub const fn from_bits(bits: u8) -> Option<Self> {
         match bits {
             0 => Some(Self::AtMostOnce),
@@ -46,7 +46,7 @@ pub enum Packet<'a> {
     Auth(Auth<'a>),
 }
 
-/// An answer about the message with a packet id.
+/// Body of a PUBACK, PUBREC, PUBREL or PUBCOMP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
     pub id: u16,
@@ -54,39 +54,39 @@ pub struct Ack {
     pub code: ReasonCode,
 }
 
-/// What 3.x can't say has the value that 5.0 gives to an absent property.
+/// A CONNECT packet. For 3.x, fields that exist only in 5.0 have their 5.0 defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connect<'a> {
     pub version: Version,
-    /// The client is the bridge of another broker, which wants to know what was retained (a habit of mosquitto).
+    /// The client is another broker's bridge and needs the retain flag preserved (a mosquitto extension).
     pub is_bridge: bool,
     /// "Clean session" in 3.x, where the session also ends with the connection.
     pub clean_start: bool,
     pub keep_alive_s: u16,
-    /// Empty: the server assigns one.
+    /// If empty, the server assigns an ID.
     pub client_id: &'a str,
     pub will: Option<Will<'a>>,
     pub username: Option<&'a str>,
     pub password: Option<&'a [u8]>,
     /// 0: the session ends with the connection; `u32::MAX`: never. Always 0 for 3.x, where `clean_start` decides.
     pub session_expiry_s: u32,
-    /// Messages of QoS 1 and 2 that may wait for the client's acknowledgement; not 0.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages that the client accepts; never 0.
     pub receive_maximum: u16,
-    /// The longest packet that the client accepts; not 0.
+    /// Maximum packet size that the client accepts; never 0.
     pub max_packet_bytes: u32,
-    /// The highest alias that the client accepts; 0: none.
+    /// The highest topic alias that the client accepts; 0 disallows aliases.
     pub topic_alias_maximum: u16,
     pub request_response_information: bool,
-    /// The client wants to hear reasons and user properties in other packets than PUBLISH, CONNACK and DISCONNECT.
+    /// Whether the client accepts reason strings and user properties in packets other than PUBLISH, CONNACK and DISCONNECT.
     pub request_problem_information: bool,
-    /// User properties alone.
+    /// The user properties.
     pub user: Properties<'a>,
     pub authentication_method: Option<&'a str>,
-    /// Only with a method.
+    /// Present only with `authentication_method`.
     pub authentication_data: Option<&'a [u8]>,
 }
 
-/// The message that is published for a client that went away without a word.
+/// The will message, published when a client disconnects abnormally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Will<'a> {
     pub qos: QoS,
@@ -102,11 +102,11 @@ pub struct Publish<'a> {
     pub dup: bool,
     pub qos: QoS,
     pub retain: bool,
-    /// Empty only with an alias.
+    /// Empty only if `topic_alias` is set.
     pub topic: &'a str,
-    /// 0 for QoS 0, and only then.
+    /// Packet ID; 0 if and only if the QoS is 0.
     pub id: u16,
-    /// 0: none.
+    /// 0 if absent.
     pub topic_alias: u16,
     pub properties: Properties<'a>,
     pub payload: &'a [u8],
@@ -115,25 +115,25 @@ pub struct Publish<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subscribe<'a> {
     pub id: u16,
-    /// 0: none.
+    /// 0 if absent.
     pub subscription_id: u32,
-    /// User properties alone.
+    /// The user properties.
     pub user: Properties<'a>,
     pub(crate) filters: &'a [u8],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Filter<'a> {
-    /// As it was written, with the `$share/NAME/` of a shared subscription (see [`crate::shared`]).
+    /// The filter as sent, including the `$share/NAME/` prefix of a shared subscription (see [`crate::shared`]).
     pub filter: &'a str,
-    /// The highest that the client accepts.
+    /// The maximum QoS requested.
     pub qos: QoS,
     pub no_local: bool,
     pub retain_as_published: bool,
     pub retain_handling: RetainHandling,
 }
 
-/// Whether a subscription begins with the retained messages.
+/// Whether retained messages are sent on subscribing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RetainHandling {
     #[default]
@@ -145,7 +145,7 @@ pub enum RetainHandling {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unsubscribe<'a> {
     pub id: u16,
-    /// User properties alone.
+    /// The user properties.
     pub user: Properties<'a>,
     pub(crate) filters: &'a [u8],
 }
@@ -154,7 +154,7 @@ pub struct Unsubscribe<'a> {
 pub struct Disconnect<'a> {
     pub code: ReasonCode,
     pub session_expiry_s: Option<u32>,
-    /// Empty: none given.
+    /// Reason string; empty if absent.
     pub reason: &'a str,
 }
 

@@ -1,4 +1,4 @@
-//! Properties of MQTT 5.
+//! MQTT 5 properties.
 
 use std::fmt;
 
@@ -6,8 +6,8 @@ use crate::ProtocolError;
 use crate::read::Reader;
 use crate::topic;
 
-/// Properties that travel with a message (payload format, expiry, content type, response topic, correlation data,
-/// user), or user properties alone. They were checked when the packet was parsed. Empty for 3.x.
+/// A packet's message properties (payload format, expiry, content type, response topic, correlation data and user properties),
+/// validated during parsing. Packets without a message have only user properties. Empty for 3.x.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Properties<'a> {
     /// All properties of the packet.
@@ -17,7 +17,7 @@ pub struct Properties<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Property<'a> {
     PayloadIsText(bool),
-    /// Seconds until the message is worth nothing.
+    /// Message expiry interval in seconds.
     ExpiryS(u32),
     ContentType(&'a str),
     ResponseTopic(&'a str),
@@ -30,8 +30,8 @@ impl<'a> Properties<'a> {
         self.iter().next().is_none()
     }
 
-    /// In the order in which they were written. What is the connection's business (topic alias, delay of a will) is
-    /// left out.
+    /// Iterates in wire order, skipping properties that are not forwarded with the message, such as the topic alias and will
+    /// delay.
     pub fn iter(&self) -> impl Iterator<Item = Property<'a>> + use<'a> {
         let mut reader = Reader::new(self.raw);
         std::iter::from_fn(move || {
@@ -51,7 +51,7 @@ impl fmt::Debug for Properties<'_> {
     }
 }
 
-/// The numbers of the properties.
+/// Property identifiers.
 pub(crate) mod id {
     pub const PAYLOAD_FORMAT: u8 = 0x01;
     pub const MESSAGE_EXPIRY: u8 = 0x02;
@@ -97,7 +97,7 @@ pub(crate) enum Field<'a> {
     MaximumPacketSize(u32),
 }
 
-/// The properties that may stand in a packet.
+/// Bit set of the property IDs allowed in a packet type. User properties are always allowed.
 #[derive(Clone, Copy)]
 pub(crate) struct Allowed(u64);
 
@@ -113,7 +113,7 @@ impl Allowed {
     }
 }
 
-/// Reads and checks the properties of a packet, with their length before them. `take` gets each of them.
+/// Reads and validates a packet's length-prefixed properties, calling `on_property` for each.
 pub(crate) fn properties<'a>(
     reader: &mut Reader<'a>,
     allowed: Allowed,
@@ -140,7 +140,7 @@ pub(crate) fn properties<'a>(
     Ok(Properties { raw })
 }
 
-/// For packets whose properties all mean nothing to the server, or are user properties.
+/// Callback for packets in which the server needs no properties except user properties.
 pub(crate) fn ignore(_: Field<'_>) -> Result<(), ProtocolError> {
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The data types of MQTT, read one after the other.
+//! Reads MQTT's data types.
 
 use crate::ProtocolError;
 
@@ -6,7 +6,7 @@ type Result<T> = std::result::Result<T, ProtocolError>;
 
 const SHORT: ProtocolError = ProtocolError::malformed("truncated packet");
 
-/// What is left of a packet's body.
+/// Cursor over the unread part of a packet body.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
         Ok(u32::from_be_bytes(self.array()?))
     }
 
-    /// A "variable byte integer".
+    /// Reads a variable byte integer.
     pub(crate) fn var_int(&mut self) -> Result<u32> {
         let (value, len) = var_int(self.rest)?.ok_or(SHORT)?;
         self.rest = &self.rest[len..];
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Nothing may follow.
+    /// Fails if unread bytes remain.
     pub(crate) fn end(self) -> Result<()> {
         if self.is_empty() {
             Ok(())
@@ -103,7 +103,7 @@ pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|_| ProtocolError::malformed("string is not valid UTF-8"))
 }
 
-/// The number that `bytes` start with, and its length; `None`: they end before it does.
+/// Decodes the variable byte integer at the start of `bytes`, returning its value and size. `None` if it is incomplete.
 #[inline]
 pub(crate) fn var_int(bytes: &[u8]) -> Result<Option<(u32, usize)>> {
     match bytes {

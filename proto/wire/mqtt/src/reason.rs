@@ -4,7 +4,7 @@ use std::fmt;
 
 macro_rules! reason_codes {
     ($($name:ident = $value:literal, $words:literal;)*) => {
-        /// Why something happened, as MQTT 5 numbers it.
+        /// An MQTT 5 reason code.
         #[expect(non_camel_case_types, reason = "one value has several names, and only constants can be those")]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
@@ -13,7 +13,6 @@ macro_rules! reason_codes {
         }
 
         impl ReasonCode {
-            /// `None`: no code has this value.
             pub const fn from_u8(value: u8) -> Option<Self> {
                 match value {
                     $($value => Some(Self::$name),)*
@@ -21,7 +20,7 @@ macro_rules! reason_codes {
                 }
             }
 
-            /// The specification's words. Those of 0 are "Success", whatever the packet.
+            /// The name in the specification. Code 0 is "Success" in every packet type.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => $words,)*
@@ -81,18 +80,17 @@ reason_codes! {
 }
 
 impl ReasonCode {
-    /// What 0 is called in a DISCONNECT.
+    /// The name of code 0 in a DISCONNECT.
     pub const NORMAL_DISCONNECTION: Self = Self::SUCCESS;
-    /// What 0 is called in a SUBACK.
+    /// The name of code 0 in a SUBACK.
     pub const GRANTED_QOS_0: Self = Self::SUCCESS;
 
-    /// Says that something was refused or went wrong.
     pub const fn is_error(self) -> bool {
         self as u8 >= 0x80
     }
 
-    /// The return code that fits best in a CONNACK of 3.1 and 3.1.1: 0 accepted, 1 protocol version, 2 client
-    /// identifier, 3 server unavailable, 4 user name or password, 5 not authorized.
+    /// The closest CONNACK return code of 3.1 and 3.1.1: 0 accepted, 1 unacceptable protocol version, 2 identifier rejected, 3
+    /// server unavailable, 4 bad user name or password, 5 not authorized.
     pub const fn connack_v3(self) -> u8 {
         match self {
             Self::UNSUPPORTED_PROTOCOL_VERSION => 1,

@@ -1,21 +1,21 @@
-//! What topics may look like.
+//! Validation of topic names and filters.
 //!
-//! A topic that breaks these rules is malformed: 0x8F and 0x90 are for well-formed ones that a server refuses.
+//! An invalid topic makes the packet malformed; 0x8F and 0x90 are for well-formed topics that the server refuses.
 
 use crate::ProtocolError;
 use crate::read::utf8;
 
-/// The group and the filter of a shared subscription, `$share/GROUP/FILTER`; `None`: it is an ordinary one.
+/// Splits `$share/GROUP/FILTER` into group and filter. `None` if `filter` is not a valid shared subscription.
 pub fn shared(filter: &str) -> Option<(&str, &str)> {
     let (group, filter) = filter.strip_prefix("$share/")?.split_once('/')?;
     let is_well_formed = !group.is_empty() && !group.contains(['+', '#']) && !filter.is_empty();
     is_well_formed.then_some((group, filter))
 }
 
-/// The name of a topic, which may be empty.
+/// Validates a topic name, which may be empty.
 #[inline]
 pub(crate) fn name(bytes: &[u8]) -> Result<&str, ProtocolError> {
-    // Without a way out of the loop, the compiler compares many bytes at a time.
+    // Without an early exit, the compiler can vectorize this loop.
     let is_bad = bytes
         .iter()
         .fold(false, |is_bad, byte| is_bad | matches!(byte, 0 | b'+' | b'#'));

@@ -1,4 +1,4 @@
-//! Another codec as the oracle: what it encodes is parsed to the same, and what is encoded here it decodes to the same.
+//! Differential tests against another MQTT codec (the oracle): each codec must decode what the other encodes to the same packet.
 
 #![allow(clippy::unwrap_used)]
 
@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use wire_mqtt::encode::{self, ConnAck};
 use wire_mqtt::{Packet, Parsed, ReasonCode, Version, parse};
 
-/// The only packet in `wire`.
+/// Parses `wire`, which must hold exactly one packet.
 fn parsed(wire: &[u8], version: Option<Version>) -> Packet<'_> {
     match parse(wire, version, usize::MAX) {
         Ok(Parsed::Packet(packet, len)) if len == wire.len() => packet,
@@ -47,7 +47,7 @@ fn filter() -> impl Strategy<Value = TopicFilter> {
     (any::<bool>(), levels, any::<bool>()).prop_map(|(is_shared, levels, has_rest)| {
         let group = if is_shared { "$share/g/" } else { "" };
         let rest = if has_rest { "/#" } else { "" };
-        // The first letter keeps it from being empty.
+        // The leading `a` keeps the filter non-empty.
         TopicFilter::try_from(format!("{group}a/{}{rest}", levels.join("/")).as_str()).unwrap()
     })
 }
@@ -104,7 +104,7 @@ prop_compose! {
 }
 
 prop_compose! {
-    /// Properties are there only where they differ from what their absence means.
+    /// Generates only non-default values, because our parser does not distinguish a default from an absent property.
     fn connect_properties()(
         session_expiry_interval in option::of(1..=u32::MAX),
         receive_max in option::of(1..u16::MAX),
@@ -159,7 +159,7 @@ proptest! {
         prop_assert_eq!(convert::connect_v3(&ours), connect);
     }
 
-    /// There and back: what they encode is parsed, encoded again, and decoded by them.
+    /// Round trip: the oracle encodes, we parse and re-encode, and the oracle decodes.
     #[test]
     fn publishes(
         dup: bool, retain: bool, qos_pid in qos_pid(), topic_name in topic(), payload in data(),
@@ -250,7 +250,7 @@ proptest! {
 
 type Encode = fn(&mut Vec<u8>, Version, u16, ReasonCode);
 
-/// The same in both directions: clients and servers acknowledge alike.
+/// Tests both directions, because clients and servers use the same acknowledgement packets.
 #[test]
 fn acknowledgements() {
     let pid = Pid::try_from(0x1234).unwrap();

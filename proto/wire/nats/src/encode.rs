@@ -1,14 +1,11 @@
-//! Messages and answers in, bytes out.
+//! Encodes the operations that a server sends.
 
-/// `PING` line.
 pub const PING: &[u8] = b"PING\r\n";
-/// `PONG` line.
 pub const PONG: &[u8] = b"PONG\r\n";
-/// `+OK` line.
 pub const OK: &[u8] = b"+OK\r\n";
 
-/// Appends the protocol line of a delivery: `MSG`, or `HMSG` when `header_len` says that the `size` bytes to follow
-/// start with so many bytes of headers. An empty `reply` is left out.
+/// Appends the control line of a delivery: `MSG`, or `HMSG` if `header_len` is given. `size` counts headers and payload. An
+/// empty `reply` is omitted.
 #[inline]
 pub fn message_line(
     out: &mut Vec<u8>,
@@ -41,7 +38,7 @@ pub fn message_line(
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends the status message that tells a requester that nobody listens on `subject` (ADR-22 of NATS).
+/// Appends the 503 status message that tells a requester that `subject` has no subscribers (NATS ADR-22).
 pub fn no_responders(out: &mut Vec<u8>, reply: &[u8], sid: &[u8], subject: &[u8]) {
     let size = b"NATS/1.0 503\r\nNats-Subject: \r\n\r\n".len() + subject.len();
     message_line(out, reply, sid, b"", Some(size), size);
@@ -61,7 +58,7 @@ pub fn error(out: &mut Vec<u8>, text: &str) {
 pub fn info(out: &mut Vec<u8>, json: &[u8]) {
     out.extend_from_slice(b"INFO ");
     out.extend_from_slice(json);
-    // nats-server leaves a blank before the line end; a client that cuts one byte too many depends on it.
+    // nats-server writes a space before the line end, and clients that strip one byte too many rely on it.
     out.extend_from_slice(b" \r\n");
 }
 

@@ -1,11 +1,11 @@
-//! What can be wrong with a client's bytes.
+//! Protocol violations in client input.
 
 use thiserror::Error;
 
-/// A violation of the protocol. The connection is closed after any of them.
+/// A protocol violation. It always closes the connection.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ProtocolError {
-    /// The bytes are no command.
+    /// The input is not a known command.
     #[error("Unknown Protocol Operation")]
     UnknownOperation,
     /// A protocol line is longer than `max_control_line`.
@@ -14,7 +14,7 @@ pub enum ProtocolError {
     /// A message is larger than `max_payload`.
     #[error("Maximum Payload Violation")]
     Payload { size: usize },
-    /// The command is known and its arguments are not; clients get no `-ERR` for it.
+    /// A known command has invalid arguments. Clients get no `-ERR` for this.
     #[error("{verb} Parse Error: {argument:?}")]
     Arguments { verb: &'static str, argument: String },
     /// A size is missing, negative or not a number.
@@ -24,7 +24,7 @@ pub enum ProtocolError {
         what: &'static str,
         argument: String,
     },
-    /// A header block would end after its message.
+    /// The header size exceeds the total size.
     #[error("processHeaderPub Header Size larger then TotalSize: {argument:?}")]
     HeaderBeyondMessage { argument: String },
     /// `HPUB` on a connection without header support.
@@ -33,7 +33,7 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// The text of the `-ERR` line that nats-server sends for it; `None` where it only closes.
+    /// The `-ERR` text that nats-server sends for this error; `None` if it closes the connection without one.
     pub fn client_text(&self) -> Option<&'static str> {
         match self {
             Self::UnknownOperation => Some("Unknown Protocol Operation"),

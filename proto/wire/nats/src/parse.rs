@@ -1,37 +1,37 @@
-//! Bytes in, commands out.
+//! Parses client commands.
 
 use crate::ProtocolError;
 
-/// Bounds that the parser enforces, in bytes.
+/// Limits that the parser enforces. Sizes are in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Longest argument part of a protocol line.
+    /// Maximum length of a control line's arguments.
     pub max_control_line: usize,
-    /// Largest message, headers included.
+    /// Maximum message size, including headers.
     pub max_payload: usize,
-    /// `HPUB` is accepted.
+    /// Whether `HPUB` is accepted.
     pub headers: bool,
 }
 
-/// A message as published. The slices point into the parsed buffer.
+/// A `PUB` or `HPUB`. The slices borrow from the parsed buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Publish<'a> {
     pub subject: &'a [u8],
-    /// Empty: no reply subject.
+    /// Empty if there is no reply subject.
     pub reply: &'a [u8],
-    /// Bytes of `body` that are headers.
+    /// Size of the header block at the start of `body`.
     pub header_len: usize,
-    /// Came as `HPUB` (its header block may be empty).
+    /// Whether the command was `HPUB`; its header block may still be empty.
     pub has_header: bool,
     /// Headers and payload.
     pub body: &'a [u8],
 }
 
-/// Bytes that mean nothing (blanks before the arguments, anything behind `PING`) and do not count towards the control
-/// line: a command may have so many.
+/// Maximum ignored bytes per command: whitespace before the arguments, or anything after a verb such as `PING`. They do not
+/// count toward `max_control_line`.
 pub const MAX_SKIPPED: usize = 32 << 10;
 
-/// One command of a client. The slices point into the parsed buffer.
+/// A client command. The slices borrow from the parsed buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command<'a> {
     /// The JSON text of CONNECT.
@@ -43,14 +43,14 @@ pub enum Command<'a> {
         queue: Option<&'a [u8]>,
         sid: &'a [u8],
     },
-    /// `max`: messages to deliver before the subscription ends; `None` or less than one: at once.
+    /// `max` is the number of deliveries after which the subscription ends. `None` or less than one unsubscribes immediately.
     Unsubscribe {
         sid: &'a [u8],
         max: Option<i64>,
     },
     Ping,
     Pong,
-    /// `+OK`, and an `HMSG` with nothing behind it: accepted from clients, and without effect.
+    /// `+OK`, or an `HMSG` with an empty body. Both are accepted from clients and have no effect.
     Ignored,
     /// The JSON text of an INFO that a client sent.
     Info(&'a [u8]),
@@ -58,20 +58,20 @@ pub enum Command<'a> {
     Error(&'a [u8]),
 }
 
-/// What the start of a buffer holds.
+/// Result of parsing the start of a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed<'a> {
-    /// A whole command, and how many bytes it took.
+    /// A complete command and its size on the wire.
     Command(Command<'a>, usize),
-    /// A valid beginning. At least `total` bytes are needed in all before parsing again makes sense.
+    /// A valid prefix of a command. Parse again once the buffer holds at least `total` bytes.
     Incomplete { total: usize },
 }
 
-/// Parses the first command of `buf`. Nothing is kept between calls: an incomplete command is parsed again from
-/// its first byte, so a caller keeps those bytes (they are bounded by the limits).
+/// Parses the first command of `buf`. No state is kept between calls, so the caller must retain an incomplete command and pass
+/// it again from its first byte. `limits` bound its size.
 ///
 /// # Errors
-/// As soon as no continuation of `buf` could be accepted.
+/// Fails as soon as no continuation of `buf` could be valid.
 #[inline]
 pub fn parse<'a>(buf: &'a [u8], limits: &Limits) -> Result<Parsed<'a>, ProtocolError> {
     if let Some(parsed) = fast_pub(buf, limits) {
@@ -80,7 +80,7 @@ pub fn parse<'a>(buf: &'a [u8], limits: &Limits) -> Result<Parsed<'a>, ProtocolE
     parse_any(buf, limits)
 }
 
-/// `PUB` as well-behaved clients write it: upper case, single blanks, CR LF. `None`: take the slow way.
+/// Fast path for a canonical `PUB`: upper case, single spaces, CR LF. Returns `None` if the general parser is needed.
 #[inline]
 fn fast_pub<'a>(buf: &'a [u8], limits: &Limits) -> Option<Parsed<'a>> {
     let rest = buf.strip_prefix(b"PUB ")?;
@@ -111,7 +111,7 @@ fn fast_pub<'a>(buf: &'a [u8], limits: &Limits) -> Option<Parsed<'a>> {
     Some(Parsed::Command(Command::Publish(publish), 4 + end + 2))
 }
 
-/// The decimal number at the end of `line` (at most nine digits), and its length.
+/// Parses the decimal number at the end of `line` (at most nine digits), returning its value and digit count.
 #[inline]
 fn trailing_number(line: &[u8]) -> Option<(usize, usize)> {
     let mut value = 0;
@@ -131,7 +131,7 @@ fn trailing_number(line: &[u8]) -> Option<(usize, usize)> {
     (digits > 0).then_some((value, digits))
 }
 
-/// `subject` or `subject reply`; `None` when there is anything unusual about the blanks.
+/// Splits `subject` or `subject reply`. Returns `None` for any whitespace other than one separating space.
 #[inline]
 fn split_names(names: &[u8]) -> Option<(&[u8], &[u8])> {
     match memchr::memchr3(b' ', b'\t', b'\r', names) {
@@ -148,14 +148,14 @@ fn split_names(names: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// What a verb announces.
+/// A verb, classified by the arguments that follow it.
 #[derive(Clone, Copy)]
 enum Verb {
-    /// Nothing: the line is the command.
+    /// No arguments.
     Bare(Command<'static>),
-    /// Arguments, with a blank before them.
+    /// Arguments preceded by whitespace.
     Spaced(Spaced),
-    /// A JSON text, with or without a blank before it.
+    /// A JSON argument, optionally preceded by whitespace.
     Json(Json),
 }
 
@@ -210,7 +210,7 @@ fn parse_any<'a>(buf: &'a [u8], limits: &Limits) -> Result<Parsed<'a>, ProtocolE
     }
 }
 
-/// The verb that `buf` starts with; `None` while it may still become one.
+/// Returns the verb at the start of `buf` and its length, or `None` if `buf` is still only a prefix of a verb.
 fn find_verb(buf: &[u8]) -> Result<Option<(Verb, usize)>, ProtocolError> {
     let mut may_become = buf.is_empty();
     for (name, verb) in VERBS {
@@ -229,7 +229,7 @@ fn find_verb(buf: &[u8]) -> Result<Option<(Verb, usize)>, ProtocolError> {
     }
 }
 
-/// Commands without arguments end at the next LF, whatever stands before it.
+/// Skips to the next LF, which ends a command without arguments whatever precedes it.
 fn to_line_end<'a>(buf: &'a [u8], from: usize, command: Command<'a>) -> Result<Parsed<'a>, ProtocolError> {
     let end = memchr::memchr(b'\n', &buf[from..]);
     if end.unwrap_or(buf.len() - from) > MAX_SKIPPED {
@@ -241,10 +241,10 @@ fn to_line_end<'a>(buf: &'a [u8], from: usize, command: Command<'a>) -> Result<P
     })
 }
 
-/// The argument part of a line and where the next line starts.
+/// Returns a line's arguments and the start of the next line.
 ///
-/// The first byte after the blanks belongs to the arguments whatever it is, even a line end; a CR anywhere takes
-/// the last byte away. Both are nats-server's habits.
+/// Two quirks match nats-server: the first byte after the whitespace always belongs to the arguments, even if it is a line end;
+/// and a CR anywhere after it drops the last byte.
 fn arguments<'a>(
     buf: &'a [u8],
     verb_len: usize,
@@ -349,7 +349,7 @@ fn unsubscribe(args: &[u8]) -> Result<Command<'_>, ProtocolError> {
     }
 }
 
-/// Names and sizes of a publish, before its body is looked at.
+/// The parsed control line of a `PUB` or `HPUB`.
 struct PublishArguments<'a> {
     subject: &'a [u8],
     reply: &'a [u8],
@@ -423,7 +423,7 @@ fn publish<'a>(args: PublishArguments<'a>, buf: &'a [u8], start: usize) -> Resul
     Ok(Parsed::Command(Command::Publish(publish), end))
 }
 
-/// `size` bytes and CR LF; an error as soon as a byte of the line end is wrong.
+/// Returns the `size` body bytes and the position after their CR LF. Fails at the first wrong byte of that line end.
 fn message_body(buf: &[u8], start: usize, size: usize) -> Result<Option<(&[u8], usize)>, ProtocolError> {
     let end = start + size;
     let line_end = buf.get(end..).unwrap_or_default();
@@ -434,7 +434,7 @@ fn message_body(buf: &[u8], start: usize, size: usize) -> Result<Option<(&[u8], 
     }
 }
 
-/// Unsigned decimal of at most nine digits, as nats-server's `parseSize`.
+/// Parses an unsigned decimal of at most nine digits, like nats-server's `parseSize`.
 fn parse_size(text: &[u8]) -> Option<usize> {
     if text.is_empty() || text.len() > 9 || !text.iter().all(u8::is_ascii_digit) {
         return None;

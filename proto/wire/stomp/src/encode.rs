@@ -1,10 +1,10 @@
-//! Answers and messages in, bytes out. Everything is appended to `out`.
+//! Encodes server frames. All functions append to `out`.
 //!
-//! A header that the version can't carry is left out: one with a NUL, in 1.0 also one with a line end.
+//! Headers that the version cannot represent are omitted: those with a NUL, and in 1.0 also those with a line break.
 //!
-//! A message for many subscribers is encoded once for each version. What differs stands at its beginning:
+//! A message for many subscribers is encoded once per version. The per-subscriber part comes first:
 //!
-//! | bytes | from | same for all |
+//! | bytes | written by | shared |
 //! |---|---|---|
 //! | `MESSAGE`, `subscription`, `message-id`, `ack` | [`delivery`] | no |
 //! | `destination`, `content-length`, headers, the empty line | [`message`] | yes |
@@ -14,13 +14,13 @@ use crate::escape::{Form, header};
 use crate::frame::is_of_frame;
 use crate::{HeartBeat, Version};
 
-/// What each side sends when it has nothing to say.
+/// A heart-beat, sent on an otherwise idle connection.
 pub const HEART_BEAT: &[u8] = b"\n";
 
-/// What follows a body.
+/// The NUL that terminates a frame.
 pub const END: &[u8] = b"\0";
 
-/// `session` and `server` are left out when they are empty.
+/// `session` and `server` are omitted if empty.
 pub fn connected(out: &mut Vec<u8>, version: Version, session: &str, server: &str, heart_beat: HeartBeat) {
     let HeartBeat { sends_ms, wants_ms } = heart_beat;
     out.extend_from_slice(b"CONNECTED\n");
@@ -34,15 +34,15 @@ pub fn connected(out: &mut Vec<u8>, version: Version, session: &str, server: &st
     out.extend_from_slice(b"\n\0");
 }
 
-/// The answer to a `receipt` header.
+/// Encodes the RECEIPT for a frame with a `receipt` header.
 pub fn receipt(out: &mut Vec<u8>, version: Version, id: &str) {
     out.extend_from_slice(b"RECEIPT\n");
     header(out, Form::of(version), "receipt-id", id);
     out.extend_from_slice(b"\n\0");
 }
 
-/// The last frame of a connection. `version` is `None` before CONNECTED; `receipt_id` is the `receipt` of the frame that
-/// was wrong, `detail` the body.
+/// Encodes an ERROR, the last frame of a connection. `version` is `None` before CONNECTED. `receipt_id` is the `receipt` header
+/// of the offending frame, and `detail` becomes the body.
 pub fn error(
     out: &mut Vec<u8>,
     version: Option<Version>,
@@ -59,7 +59,7 @@ pub fn error(
     text(out, detail);
 }
 
-/// The ERROR for a CONNECT whose versions are all unknown here.
+/// Encodes the ERROR for a CONNECT that accepts no supported version.
 pub fn unknown_version(out: &mut Vec<u8>) {
     let known = Version::ALL.map(Version::name);
     out.extend_from_slice(b"ERROR\n");
@@ -71,7 +71,7 @@ pub fn unknown_version(out: &mut Vec<u8>) {
     );
 }
 
-/// The rest of a frame with a text as its body.
+/// Finishes a frame with a plain-text body.
 fn text(out: &mut Vec<u8>, body: &str) {
     if !body.is_empty() {
         header(out, Form::Plain, "content-type", "text/plain");
@@ -86,18 +86,18 @@ fn content_length(out: &mut Vec<u8>, len: usize) {
     header(out, Form::Plain, "content-length", &len.to_string());
 }
 
-/// What one subscriber gets to know of a message, at the beginning of its MESSAGE.
+/// The per-subscriber headers at the start of a MESSAGE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery<'a> {
-    /// The id of the subscription; `None`: it has none, which 1.0 allows.
+    /// Subscription ID; `None` if the subscription has none, which 1.0 allows.
     pub subscription: Option<&'a str>,
-    /// What an ACK of 1.0 and 1.1 repeats: it names this delivery, not only this message, where there are several.
+    /// Echoed by an ACK in 1.0 and 1.1, so it must identify the delivery if a message is delivered to several subscriptions.
     pub message_id: &'a str,
-    /// What an ACK of 1.2 repeats; `None`: no ACK is expected.
+    /// Echoed by an ACK in 1.2; `None` if no ACK is expected.
     pub ack: Option<&'a str>,
 }
 
-/// The beginning of a MESSAGE.
+/// Encodes the per-subscriber start of a MESSAGE.
 pub fn delivery(out: &mut Vec<u8>, version: Version, delivery: &Delivery<'_>) {
     let form = Form::of(version);
     out.extend_from_slice(b"MESSAGE\n");
@@ -110,8 +110,8 @@ pub fn delivery(out: &mut Vec<u8>, version: Version, delivery: &Delivery<'_>) {
     }
 }
 
-/// The rest of a MESSAGE, up to its body. Of `headers` those are left out that say something of a frame and not of the
-/// message, so that no publisher can forge them.
+/// Encodes the shared part of a MESSAGE, up to its body. Frame-level headers in `headers` are dropped, so that publishers cannot
+/// forge them.
 pub fn message<'a>(
     out: &mut Vec<u8>,
     version: Version,

@@ -1,11 +1,11 @@
-//! What can be wrong with a client's bytes.
+//! Protocol violations in client input.
 
 use thiserror::Error;
 
 use crate::Command;
 
-/// A violation of the protocol. The connection is closed after any of them; the text is for the `message` of an ERROR
-/// and for the log. It repeats no header but those that it names: others may be secrets.
+/// A protocol violation. It always closes the connection. The text goes into the ERROR's `message` header and the log, so it
+/// quotes only the headers that it names; others may hold secrets.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ProtocolError {
     #[error("unknown command {0:?}")]
@@ -14,7 +14,7 @@ pub enum ProtocolError {
     NotConnected(Command),
     #[error("unexpected {0}: already connected")]
     Connected(Command),
-    /// Headers are counted from 1.
+    /// `number` counts headers from 1.
     #[error("header {number} {what}")]
     Header { number: usize, what: &'static str },
     #[error("the headers do not end with an empty line")]

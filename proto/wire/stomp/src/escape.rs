@@ -1,17 +1,17 @@
-//! How the text of a header is written, which depends on the version.
+//! Header escaping, which depends on the STOMP version.
 
 use std::borrow::Cow;
 
 use crate::Version;
 
-/// How headers are written.
+/// The encoding of header names and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// 1.0: as they are. Blanks around a value are padding.
+    /// 1.0: no escaping; whitespace around a value is trimmed.
     Padded,
-    /// CONNECT and CONNECTED of 1.1 and 1.2: as they are.
+    /// CONNECT and CONNECTED in 1.1 and 1.2: no escaping.
     Plain,
-    /// 1.1 and 1.2: with escape sequences.
+    /// Other frames in 1.1 and 1.2: backslash escape sequences.
     Escaped(Version),
 }
 
@@ -24,7 +24,7 @@ impl Form {
     }
 }
 
-/// Whether each backslash begins a sequence that the version knows.
+/// Whether every backslash starts an escape sequence that is valid in `version`.
 pub(crate) fn is_escaped_well(text: &[u8], version: Version) -> bool {
     let mut rest = text;
     while let Some(at) = memchr::memchr(b'\\', rest) {
@@ -36,7 +36,7 @@ pub(crate) fn is_escaped_well(text: &[u8], version: Version) -> bool {
     true
 }
 
-/// `text` as it was before it was escaped. It was checked.
+/// Decodes escape sequences, which must already be validated.
 pub(crate) fn unescape(text: &str) -> Cow<'_, str> {
     let Some(first) = memchr::memchr(b'\\', text.as_bytes()) else {
         return text.into();
@@ -59,8 +59,8 @@ pub(crate) fn unescape(text: &str) -> Cow<'_, str> {
     out.into()
 }
 
-/// Appends `name:value` and a line end. Nothing is written if the form can't carry them: a NUL would end the frame for
-/// many clients, and without escape sequences a line end would begin another header.
+/// Appends `name:value` and a line end. Writes nothing if the encoding cannot represent the header: many clients would read a
+/// NUL as the end of the frame, and an unescaped line break would start another header.
 pub(crate) fn header(out: &mut Vec<u8>, form: Form, name: &str, value: &str) {
     let has = |text: &str, bytes: &[u8]| text.bytes().any(|byte| bytes.contains(&byte));
     let is_lost = match form {
@@ -90,7 +90,7 @@ fn escape(out: &mut Vec<u8>, text: &str, version: Version) {
             b'\\' => b"\\\\",
             b'\n' => b"\\n",
             b':' => b"\\c",
-            // 1.1 has no sequence for it, and lets it stand.
+            // 1.1 has no escape sequence for a carriage return and allows it literally.
             _ if version == Version::V1_1 => b"\r",
             _ => b"\\r",
         });

@@ -1,4 +1,4 @@
-//! What clients send. All slices point into the parsed buffer.
+//! Frames sent by clients. All slices borrow from the parsed buffer.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -20,7 +20,7 @@ macro_rules! commands {
                 }
             }
 
-            /// `None`: clients send no such command.
+            /// Returns `None` if `name` is not a client command.
             pub(crate) fn from_name(name: &[u8]) -> Option<Self> {
                 $(if name == $text.as_bytes() {
                     return Some(Self::$name);
@@ -41,7 +41,7 @@ commands! {
     Subscribe = "SUBSCRIBE",
     Unsubscribe = "UNSUBSCRIBE",
     Connect = "CONNECT",
-    // Another name of CONNECT, which can't be taken for HTTP.
+    // An alias of CONNECT that cannot be confused with HTTP's CONNECT.
     Stomp = "STOMP",
     Disconnect = "DISCONNECT",
 }
@@ -62,14 +62,14 @@ impl fmt::Display for Command {
 pub struct Frame<'a> {
     pub command: Command,
     pub headers: Headers<'a>,
-    /// Means something for SEND alone.
+    /// Ignored except in SEND.
     pub body: &'a [u8],
 }
 
-/// When a message counts as consumed.
+/// Determines when a message counts as consumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AckMode {
-    /// When it was sent.
+    /// As soon as it is sent.
     #[default]
     Auto,
     /// When the client acknowledges it, or a later one of the same subscription.
@@ -89,7 +89,7 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// The version that a CONNECT agrees on; `None`: it accepts none that is known here.
+    /// Negotiates the version from a CONNECT. Returns `None` if the client accepts no supported version.
     pub fn version(&self) -> Option<Version> {
         match self.headers.get("accept-version") {
             Some(accepted) => Version::highest_of(&accepted),
@@ -97,19 +97,19 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// What a CONNECT says of heart-beats.
+    /// Parses the `heart-beat` header of a CONNECT; without one, heart-beats are disabled.
     ///
     /// # Errors
-    /// The header is there and can't be read.
+    /// The header is malformed.
     pub fn heart_beat(&self) -> Result<HeartBeat, ProtocolError> {
         let value = self.headers.get("heart-beat");
         value.map_or(Ok(HeartBeat::default()), |value| HeartBeat::parse(&value))
     }
 
-    /// The mode that a SUBSCRIBE asks for.
+    /// Parses the `ack` header of a SUBSCRIBE; the default is `auto`.
     ///
     /// # Errors
-    /// The header is there and names no mode.
+    /// The header names an unknown mode.
     pub fn ack_mode(&self) -> Result<AckMode, ProtocolError> {
         let value = self.headers.get("ack").unwrap_or("auto".into());
         match &*value {
@@ -124,7 +124,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// What an ACK or NACK answers: the `ack` header of a message in 1.2, its `message-id` before.
+    /// Returns the ID that an ACK or NACK refers to: the MESSAGE's `ack` header in 1.2, and its `message-id` in older versions.
     ///
     /// # Errors
     /// The header is missing.
@@ -135,7 +135,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// The id of the RECEIPT that the client wants when the frame is done with. CONNECT gets none.
+    /// The ID of the RECEIPT to send once the frame is processed. CONNECT never gets one.
     pub fn receipt(&self) -> Option<Cow<'a, str>> {
         if self.command.opens() {
             return None;
@@ -143,13 +143,13 @@ impl<'a> Frame<'a> {
         self.headers.get("receipt")
     }
 
-    /// The headers of a SEND that travel with the message.
+    /// The headers of a SEND that are forwarded with the message.
     pub fn message_headers(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> + use<'a> {
         self.headers.iter().filter(|(name, _)| !is_of_frame(name))
     }
 }
 
-/// Whether a header says something of one frame, and nothing of a message.
+/// Whether a header applies only to its frame, and is not forwarded with the message.
 pub(crate) fn is_of_frame(name: &str) -> bool {
     const NAMES: [&str; 7] = [
         "destination",
@@ -163,16 +163,16 @@ pub(crate) fn is_of_frame(name: &str) -> bool {
     NAMES.contains(&name)
 }
 
-/// They were checked when the frame was parsed.
+/// A frame's headers, validated during parsing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Headers<'a> {
-    /// Whole lines.
+    /// The raw header lines, including their line ends.
     text: &'a str,
     form: Form,
 }
 
 impl<'a> Headers<'a> {
-    /// `version`: the connection's, which has none when CONNECT comes.
+    /// `version` is the connection's version, or `None` for a CONNECT.
     pub(crate) fn new(text: &'a str, version: Option<Version>) -> Self {
         let form = version.map_or(Form::Plain, Form::of);
         let mut headers = Self { text, form };
@@ -182,7 +182,7 @@ impl<'a> Headers<'a> {
         headers
     }
 
-    /// The value of a header. Where it is there more than once, the first counts.
+    /// Returns the first value of the header `name`.
     pub fn get(&self, name: &str) -> Option<Cow<'a, str>> {
         let is_wanted =
             |written: &str| written == name || (written.contains('\\') && self.read(written) == name);
@@ -190,7 +190,7 @@ impl<'a> Headers<'a> {
         Some(self.value(value))
     }
 
-    /// All of them in the order in which they were written, also those that repeat an earlier one.
+    /// Iterates over all headers in wire order, including duplicates.
     pub fn iter(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> + use<'a> {
         let headers = *self;
         self.lines()

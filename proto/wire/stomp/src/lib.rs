@@ -1,17 +1,16 @@
-//! Sans-io codec of STOMP, server side, in versions 1.0, 1.1 and 1.2: bytes in, frames out; messages and answers in,
-//! bytes out. [`selector`] has the conditions that a subscription may ask of its messages.
+//! Server-side sans-I/O codec for STOMP 1.0, 1.1 and 1.2: parses client frames and encodes server frames. [`selector`]
+//! implements the message selectors of subscriptions.
 //!
-//! Owns the shape of the frames, what may stand in them and the words for each violation. It must never know about
-//! sockets, sessions or destinations.
+//! Owns the frame formats, their validation and the error message of each violation. It must not depend on sockets, sessions or
+//! destinations.
+//! Reference: <https://stomp.github.io/stomp-specification-1.2.html> and versions 1.1 and 1.0.
 //!
-//! Reference: <https://stomp.github.io/stomp-specification-1.2.html> and its 1.1 and 1.0.
-//!
-//! What the text leaves to the server, and where we take more than it allows, as other brokers do:
-//! - CR LF ends a line in every version, and NULs may stand between frames.
-//! - Values may have colons that are not escaped.
-//! - A frame without a use for its body may have one.
-//! - Headers are UTF-8 in 1.0 as well. There, blanks around a value are padding.
-//! - No header has a NUL, which many clients would take for the end of the frame.
+//! Choices left to the server, and leniencies shared with other brokers:
+//! - CR LF ends a line in every version, and NULs may appear between frames.
+//! - Header values may contain unescaped colons.
+//! - Any frame may have a body, even if its command does not use one.
+//! - Headers are UTF-8 in 1.0 too. In 1.0, whitespace around a value is trimmed.
+//! - Headers cannot contain NUL, which many clients would read as the end of the frame.
 
 pub mod encode;
 mod error;

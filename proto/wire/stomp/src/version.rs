@@ -1,4 +1,4 @@
-//! What CONNECT agrees on: the version, and how often each side shows that it is alive.
+//! Negotiation of the protocol version and heart-beat intervals in CONNECT.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ pub enum Version {
 impl Version {
     pub const ALL: [Self; 3] = [Self::V1_0, Self::V1_1, Self::V1_2];
 
-    /// As `accept-version` and `version` write it.
+    /// The version as written in the `accept-version` and `version` headers.
     pub const fn name(self) -> &'static str {
         match self {
             Self::V1_0 => "1.0",
@@ -23,7 +23,7 @@ impl Version {
         }
     }
 
-    /// The highest version of an `accept-version` that is known here; `None`: none is.
+    /// Returns the highest supported version in an `accept-version` header, if any.
     pub fn highest_of(accepted: &str) -> Option<Self> {
         let is_accepted = |version: &Self| accepted.split(',').any(|name| name.trim() == version.name());
         Self::ALL.into_iter().rfind(is_accepted)
@@ -36,18 +36,18 @@ impl fmt::Display for Version {
     }
 }
 
-/// A `heart-beat` header: what its sender offers and wants. 0: nothing.
+/// The intervals of a `heart-beat` header; 0 disables that direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeartBeat {
-    /// The shortest time between two signs of life that it can send.
+    /// The shortest interval at which the sender can send heart-beats.
     pub sends_ms: u32,
-    /// The time between two signs of life that it wants to get.
+    /// The interval at which the sender wants to receive heart-beats.
     pub wants_ms: u32,
 }
 
 impl HeartBeat {
     /// # Errors
-    /// Anything but two numbers with a comma between them.
+    /// `value` is not two comma-separated numbers.
     pub fn parse(value: &str) -> Result<Self, ProtocolError> {
         let parsed = value.split_once(',').and_then(|(sends, wants)| {
             let sends_ms = sends.trim().parse().ok()?;
@@ -61,7 +61,7 @@ impl HeartBeat {
         })
     }
 
-    /// The time within which something comes from who sent this to `receiver`; `None`: nothing needs to come.
+    /// The negotiated heart-beat interval from this side to `receiver`; `None` if that direction is disabled.
     pub fn interval_ms(self, receiver: Self) -> Option<u32> {
         (self.sends_ms > 0 && receiver.wants_ms > 0).then(|| self.sends_ms.max(receiver.wants_ms))
     }

@@ -1,5 +1,5 @@
-//! Several nodes in one process, each on a simulated disk, over real sockets or a simulated network.
-#![allow(dead_code)] // each test file uses a part of it
+//! An in-process cluster on simulated disks, connected by real sockets or a simulated network.
+#![allow(dead_code)] // each test module uses only some of these helpers
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -19,13 +19,13 @@ use crate::sim::{Disk, Remains};
 
 pub const GROUP: GroupId = GroupId(7);
 
-/// Longer than anything takes that goes well.
+/// Generous timeout for operations that should succeed.
 pub const LONG: Duration = Duration::from_secs(60);
 
-/// How long a node that starts waits for what the others know of it: they may be cut off.
+/// Timeout of the rollback check at startup, since peers may be partitioned away.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// A node that runs.
+/// A running node.
 pub struct Node {
     pub id: u64,
     pub disk: Disk,
@@ -36,28 +36,28 @@ pub struct Node {
     stop: watch::Sender<bool>,
 }
 
-/// Nodes, some of which may not run.
+/// A test cluster. `nodes` holds only the running nodes.
 pub struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     addresses: BTreeMap<u64, SocketAddr>,
     voters: BTreeSet<u64>,
     kept: Kept,
     options: Options,
-    /// `None`: real sockets, in real time.
+    /// `None` uses real sockets and real time.
     simulated: Option<Simulated>,
 }
 
-/// What the nodes have in place of a machine. Theirs is the time of tokio, which may be paused.
+/// A simulated environment, running on tokio's pausable clock.
 #[derive(Clone)]
 pub struct Simulated {
     pub net: Net,
-    /// How long an fsync takes.
+    /// Duration of an fsync.
     pub sync: Duration,
-    /// What all chance follows from.
+    /// Seed of all randomness.
     pub seed: u64,
 }
 
-/// Each on an address of its own, so that nobody else is given its port while it is away.
+/// Gives each node its own loopback IP address, so that its port is not reassigned while it is down.
 fn free_address() -> SocketAddr {
     static NEXT: AtomicU32 = AtomicU32::new(0x7f01_0001);
     let own = Ipv4Addr::from(NEXT.fetch_add(1, Ordering::Relaxed));
@@ -65,7 +65,7 @@ fn free_address() -> SocketAddr {
 }
 
 impl Cluster {
-    /// `voters` nodes that agree on who they are, and `others` that wait to be added.
+    /// Starts `voters` initial voters, and `others` nodes that wait to be added.
     pub async fn start(voters: u64, others: u64) -> Cluster {
         Cluster::start_with(
             voters,
@@ -78,12 +78,12 @@ impl Cluster {
         .await
     }
 
-    /// Nodes that keep nothing but in memory.
+    /// Starts a cluster whose group is in memory only.
     pub async fn start_in_memory(voters: u64, others: u64) -> Cluster {
         Cluster::start_kept(voters, others, Options::default(), Kept::Memory).await
     }
 
-    /// Nodes that are launched from now on think that these are the voters.
+    /// Sets the initial voters passed to nodes launched from now on.
     pub fn set_voters(&mut self, voters: BTreeSet<u64>) {
         self.voters = voters;
     }
@@ -134,7 +134,7 @@ impl Cluster {
         self.simulated.is_some()
     }
 
-    /// From now on everything takes this long from and to a node of a simulated cluster, until all is healed.
+    /// Delays all simulated traffic to and from a node, until [`Cluster::heal`].
     pub fn slow_down(&self, id: u64, delay: Duration) {
         let simulated = self.simulated.as_ref().unwrap();
         simulated.net.slow_down(self.addresses[&id], delay);
@@ -158,12 +158,12 @@ impl Cluster {
         members
     }
 
-    /// Starts a node on what its disk has, which must be all that it acknowledged.
+    /// Starts a node from its disk, and panics if a rollback is detected.
     pub async fn launch(&mut self, id: u64, disk: Disk) {
         self.try_launch(id, disk).await.unwrap();
     }
 
-    /// Starts a node on what its disk has, unless the others know that it had more.
+    /// Starts a node from its disk, or fails if its peers detect a rollback.
     pub async fn try_launch(&mut self, id: u64, disk: Disk) -> Result<(), StartError> {
         let transport = Transport::new(TransportOptions {
             node_id: id,
@@ -219,7 +219,7 @@ impl Cluster {
         stop
     }
 
-    /// Ends a node in the middle of what it does. Gives its disk, with half of what was not durable.
+    /// Crashes a node. Returns its disk, which keeps half of the unsynced writes.
     pub fn kill(&mut self, id: u64) -> Disk {
         let node = self.nodes.remove(&id).unwrap();
         let remains = node.disk.crash((50, 50));
@@ -228,7 +228,7 @@ impl Cluster {
         self.disk(remains)
     }
 
-    /// Ends a node as a stop does.
+    /// Shuts a node down gracefully and returns its disk.
     pub async fn stop(&mut self, id: u64) -> Disk {
         let node = self.nodes.remove(&id).unwrap();
         node.group.shutdown().await;
@@ -237,7 +237,7 @@ impl Cluster {
         self.disk(node.disk.crash((100, 100)))
     }
 
-    /// A node gives its replica up and opens it anew, while its process goes on.
+    /// Removes a node's replica and reopens it empty, without restarting the node.
     pub async fn begin_again(&mut self, id: u64) {
         let (kept, members) = (self.kept, self.members());
         let node = self.nodes.get_mut(&id).unwrap();
@@ -248,7 +248,7 @@ impl Cluster {
         node.group = opening.join(node.ledger.clone(), members).await.unwrap();
     }
 
-    /// Cuts the network between some nodes and all others, both ways.
+    /// Partitions the nodes in `isolated` from all others, in both directions.
     pub fn cut(&self, away: &[u64]) {
         for (id, node) in &self.nodes {
             let is_away = away.contains(id);
@@ -285,15 +285,15 @@ impl Cluster {
             .await
     }
 
-    /// Proposes a number at whoever leads among these nodes, once. Waits for a leader before, and gives no second try to
-    /// what may have taken effect. `true`: it was acknowledged.
+    /// Proposes a number on the leader among these nodes. Retries only if the proposal certainly had no effect. Returns whether
+    /// it was acknowledged.
     pub async fn propose_at(&self, among: &[u64], number: u64) -> bool {
         loop {
             let leader = self.leader_of(among).await;
             let proposal = self.nodes[&leader].group.propose(encode(number));
             match tokio::time::timeout(LONG, proposal).await.expect("no outcome") {
                 Ok(_) => return true,
-                // Nothing took effect: another try is safe.
+                // The proposal had no effect, so retrying is safe.
                 Err(ProposeError::NotLeader) => tokio::time::sleep(Duration::from_millis(10)).await,
                 Err(ProposeError::Unknown) => return false,
                 Err(error) => panic!("{error}"),
@@ -301,7 +301,7 @@ impl Cluster {
         }
     }
 
-    /// Whoever leads among these nodes changes who is part of the group: another one, if it loses the lead meanwhile.
+    /// Runs a membership change on the leader among these nodes, retrying until it succeeds.
     pub async fn change<F: Future<Output = Result<(), MemberError>>>(
         &self,
         among: &[u64],
@@ -313,7 +313,7 @@ impl Cluster {
                 match change(self.nodes[&leader].group.clone()).await {
                     Ok(()) => return,
                     Err(MemberError::Stopped) => panic!("the group has stopped"),
-                    // What another leader began is still going on, or this one is none any more.
+                    // An earlier change is still in progress, or the node lost leadership.
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
             }
@@ -328,7 +328,7 @@ impl Cluster {
             .await;
     }
 
-    /// Returns when nobody among the others knows any more how far the node was.
+    /// Removes a learner and waits until no node in `among` tracks its progress.
     pub async fn remove_learner(&self, among: &[u64], id: u64) {
         self.change(
             among,
@@ -356,7 +356,7 @@ impl Cluster {
         .await;
     }
 
-    /// Has a node take the lead.
+    /// Transfers leadership to `to`.
     pub async fn transfer(&self, among: &[u64], to: u64) {
         self.change(among, |group| async move {
             match group.role().borrow().leader {
@@ -368,7 +368,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until a node lacks nothing, as whoever leads among the others knows.
+    /// Waits until the leader reports no lag for the node.
     pub async fn caught_up(&self, among: &[u64], id: u64) {
         let lacks_nothing = |other: &u64| self.nodes[other].group.lag().get(&id) == Some(&Some(0));
         let caught_up = async {
@@ -388,19 +388,19 @@ impl Cluster {
 
     pub async fn propose_all_at(&self, among: &[u64], numbers: impl IntoIterator<Item = u64>) {
         for number in numbers {
-            // On a busy machine another one may be elected meanwhile, and then there may be no outcome.
+            // On a busy machine, an election can leave the outcome unknown.
             while !self.propose_at(among, number).await && !self.took_effect(among, number).await {}
         }
     }
 
-    /// Whether a number took effect whose proposal had no outcome. If it did not, it never will.
+    /// Whether a proposal with an unknown outcome took effect. If not, it never will.
     async fn took_effect(&self, among: &[u64], number: u64) -> bool {
         let found = async {
             loop {
                 let node = &self.nodes[&self.leader_of(among).await];
                 let is_confirmed = node.group.read_barrier().await.is_ok();
                 let now = node.group.metrics();
-                // All that is in the leader's log is applied, and what is not in it is lost.
+                // The leader has applied its whole log, so an entry that is not in it can never commit.
                 if is_confirmed && node.group.is_leader() && now.applied == now.last_index {
                     return node.ledger.numbers().contains(&number);
                 }
@@ -410,7 +410,7 @@ impl Cluster {
         tokio::time::timeout(LONG, found).await.expect("no outcome")
     }
 
-    /// Waits until nothing is on its way: what nobody waits for any more may still take effect.
+    /// Waits until all nodes have applied the same complete log, since abandoned proposals may still take effect.
     pub async fn at_rest(&self) {
         let is_at_rest = || {
             let mut all = self.nodes.values().map(|node| node.group.metrics());
@@ -440,7 +440,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until all machines that run have what was acknowledged, and checks that they are equal. Gives their numbers.
+    /// Waits until all running replicas have applied every acknowledged entry, asserts that they are equal, and returns their
+    /// numbers.
     pub async fn settled(&self) -> Vec<u64> {
         for node in self.nodes.values() {
             // On a busy machine an election may take more than one attempt.
@@ -456,7 +457,7 @@ impl Cluster {
     }
 }
 
-/// The address may be in use by the node that ran there a moment ago.
+/// Binds with retries, because the node's previous instance may still hold the address.
 async fn bind(address: SocketAddr) -> TcpListener {
     loop {
         match TcpListener::bind(address) {

@@ -1,4 +1,4 @@
-//! A machine that keeps a list of numbers.
+//! A test state machine that stores a list of numbers.
 
 use std::sync::Arc;
 
@@ -18,9 +18,9 @@ pub struct Ledger {
 #[derive(Default)]
 struct Inner {
     numbers: Vec<u64>,
-    /// How many of them stand in rows.
+    /// The count of numbers already written to rows.
     written: usize,
-    /// Handed over by `checkpoint`, and not yet said to be written.
+    /// The count covered by a checkpoint that `written` has not confirmed yet.
     handed: Option<usize>,
     last_index: u64,
     fails: bool,
@@ -35,7 +35,7 @@ impl Ledger {
         })
     }
 
-    /// From now on checkpoints fail half-way.
+    /// Makes later checkpoints fail after filling the batch.
     pub fn fail_checkpoints(&self, fails: bool) {
         self.inner.lock().fails = fails;
     }

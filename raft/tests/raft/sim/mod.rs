@@ -1,5 +1,5 @@
-//! A log and a state on a disk that can crash after any step.
-#![allow(dead_code)] // each test file uses a part of it
+//! A simulated log and state store that can crash after any step.
+#![allow(dead_code)] // each test module uses only some of these helpers
 
 pub mod ledger;
 pub mod net;
@@ -42,12 +42,12 @@ struct Log {
     durable: u64,
 }
 
-/// What a disk holds, and what is on its way there.
+/// The simulated disk's contents, pending writes and injected faults.
 #[derive(Default)]
 struct World {
     logs: BTreeMap<GroupId, Log>,
     rows: BTreeMap<Vec<u8>, Bytes>,
-    /// Written and not known to be durable: a crash keeps a prefix of each.
+    /// Unsynced log operations and row batches. A crash keeps a prefix of each list.
     ops: Vec<Op>,
     batches: Vec<Batch>,
     durable_ops: Vec<Op>,
@@ -56,26 +56,26 @@ struct World {
     crash_at: Option<u64>,
     crash_behind: Option<Note>,
     crashed: bool,
-    /// Who waits for a disk that has crashed, until somebody looks at what it left.
+    /// Callbacks of operations pending on a crashed disk. They are held until [`Disk::crash`] drops them.
     unanswered: Option<Vec<Done>>,
     full: Option<StorageError>,
     damaged: Option<u64>,
     pins: BTreeMap<GroupId, Pins>,
-    /// The indexes of entries that were restored.
+    /// Indexes of the entries restored from snapshots.
     restored: Vec<u64>,
-    /// How long an fsync takes, in tokio's time.
+    /// Duration of an fsync, on tokio's clock.
     sync: Duration,
 }
 
-/// So many operations are to be durable; then somebody is told.
+/// The number of operations to make durable, and the callback to run afterwards.
 type Waiting = (usize, Done);
 
-/// Who makes operations durable.
+/// The background worker that makes operations durable.
 #[derive(Clone)]
 enum Writer {
-    /// As soon as it can.
+    /// Syncs immediately.
     Thread(Sender<Waiting>),
-    /// In tokio's time.
+    /// Syncs after a delay on tokio's clock.
     Task(mpsc::Sender<Waiting>),
 }
 
@@ -86,7 +86,7 @@ pub struct Disk {
     writer: Writer,
 }
 
-/// What a crash left.
+/// The writes that survived a crash.
 #[derive(Clone, Default)]
 pub struct Remains {
     ops: Vec<Op>,
@@ -107,7 +107,7 @@ impl World {
         Arc::new(Mutex::new(world))
     }
 
-    /// A step of the disk; `false`: it has crashed.
+    /// Counts one disk step. Returns `false` if the disk has crashed.
     fn step(&mut self) -> bool {
         self.steps += 1;
         if self.crash_at.is_some_and(|at| self.steps >= at) {
@@ -181,7 +181,7 @@ impl Disk {
         Disk::from(Remains::default())
     }
 
-    /// A disk with what a crash left.
+    /// Creates a disk from a crash image.
     pub fn from(remains: Remains) -> Disk {
         let world = World::of(remains);
         let (writer, queue) = channel::bounded(1 << 16);
@@ -195,7 +195,7 @@ impl Disk {
         Disk { world, writer }
     }
 
-    /// The same in tokio's time: what waits becomes durable together, each time after `sync`.
+    /// Creates a disk that syncs pending operations in batches, each taking `fsync_latency` on tokio's clock.
     pub fn timed(remains: Remains, sync: Duration) -> Disk {
         let world = World::of(remains);
         world.lock().sync = sync;
@@ -213,7 +213,7 @@ impl Disk {
         Disk { world, writer }
     }
 
-    /// From the next one on an fsync takes this long.
+    /// Sets the duration of later fsyncs.
     pub fn set_sync(&self, sync: Duration) {
         self.world().sync = sync;
     }
@@ -231,13 +231,13 @@ impl Disk {
         self.world.lock()
     }
 
-    /// Stops the disk at the given step from now: nothing takes effect or completes after that.
+    /// Crashes the disk after this many further steps. Nothing takes effect or completes afterwards.
     pub fn crash_after(&self, steps: u64) {
         let mut world = self.world();
         world.crash_at = Some(world.steps + steps);
     }
 
-    /// Stops the disk as soon as this note is on it.
+    /// Crashes the disk as soon as this note is durable.
     pub fn crash_behind(&self, note: Note) {
         self.world().crash_behind = Some(note);
     }
@@ -250,11 +250,12 @@ impl Disk {
         self.world().steps
     }
 
-    /// Crashes now if it has not. Of what was not durable, `keep` (0 to 100 percent) of the operations and batches stay.
+    /// Crashes the disk if it is still running. `keep` gives the percentages of unsynced log operations and row batches that
+    /// survive.
     pub fn crash(&self, keep: (usize, usize)) -> Remains {
         let mut world = self.world();
         world.crashed = true;
-        // The node is gone: threads of it that still wait must end.
+        // Drop the pending callbacks, so that the dead node's blocked threads exit.
         let unanswered = std::mem::take(&mut world.unanswered);
         let mut ops = world.durable_ops.clone();
         let kept = world.ops.len() * keep.0.min(100) / 100;
@@ -267,7 +268,7 @@ impl Disk {
         Remains { ops, batches }
     }
 
-    /// What is durable now, as a copy of the disk has it. The node goes on.
+    /// Returns an image of the currently durable writes, without stopping the node.
     pub fn copy(&self) -> Remains {
         let world = self.world();
         Remains {
@@ -276,7 +277,7 @@ impl Disk {
         }
     }
 
-    /// Forgets the last `count` operations of the log, as a disk does that lied about its fsyncs.
+    /// Drops the last `count` log operations, like a disk that ignores fsync.
     pub fn lose(remains: &mut Remains, count: usize) {
         let left = remains.ops.len().saturating_sub(count);
         remains.ops.truncate(left);
@@ -286,12 +287,12 @@ impl Disk {
         self.world().full = full;
     }
 
-    /// Reading this entry fails from now on.
+    /// Makes later reads of this entry fail.
     pub fn damage(&self, index: u64) {
         self.world().damaged = Some(index);
     }
 
-    /// The indexes of entries that were restored since the disk was made, in that order.
+    /// Indexes of the entries restored from snapshots on this disk, in order.
     pub fn restored(&self) -> Vec<u64> {
         self.world().restored.clone()
     }
@@ -337,7 +338,7 @@ impl Disk {
     }
 }
 
-/// Nobody is told of anything after a crash, not even that nothing will come.
+/// Holds a callback without running or dropping it: after a crash, operations neither complete nor fail.
 fn leave(world: &Mutex<World>, done: Done) {
     let mut world = world.lock();
     if let Some(unanswered) = &mut world.unanswered {
@@ -353,7 +354,7 @@ fn write(world: &Mutex<World>, (count, done): Waiting) {
     }
 }
 
-/// Makes the next operations durable; `false`: the disk has crashed.
+/// Makes the next `count` operations durable. Returns `false` if the disk has crashed.
 fn finish(world: &Mutex<World>, count: usize) -> bool {
     let mut world = world.lock();
     if !world.step() {
@@ -362,7 +363,7 @@ fn finish(world: &Mutex<World>, count: usize) -> bool {
     let ops: Vec<Op> = world.ops.drain(..count).collect();
     for op in &ops {
         if let Op::Append(group, entries) = op {
-            // What is removed by an operation that still waits is not there any more.
+            // Entries removed by a pending truncation do not count as durable.
             let cuts = world.ops.iter().filter_map(|op| match op {
                 Op::Truncate(of, from) if of == group => Some(*from),
                 _ => None,
@@ -420,7 +421,7 @@ impl LogStore for Disk {
         Ok(world.pins.entry(group).or_default().take(next))
     }
 
-    /// What nobody pins, a real disk may clean away at any moment.
+    /// Rejects unpinned entries, which a real store could clean at any moment.
     fn restore(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
         let pinned = self.world().pins.get(&group).map_or(0, Pins::end);
         if entries.iter().any(|entry| entry.index >= pinned) {

@@ -1,4 +1,4 @@
-//! A network in memory, in tokio's time.
+//! An in-memory network on tokio's clock.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,11 +14,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// What is on its way in one direction of a connection: at most so many pieces, each at most so large.
+/// Limits on the chunks in flight in one direction of a connection: their number, and the size of each.
 const PIECES: usize = 1024;
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A network as one node sees it.
+/// One node's handle to the simulated network.
 #[derive(Clone, Debug)]
 pub struct Net {
     own: Option<SocketAddr>,
@@ -28,13 +28,13 @@ pub struct Net {
 #[derive(Debug)]
 struct Shared {
     listeners: Mutex<BTreeMap<SocketAddr, mpsc::Sender<DuplexStream>>>,
-    /// How long everything takes that is sent.
+    /// Default one-way latency.
     delay: Duration,
-    /// Nodes from and to which it takes longer.
+    /// Latency overrides for traffic to and from specific nodes.
     slow: Mutex<BTreeMap<SocketAddr, Duration>>,
 }
 
-/// From one node to another.
+/// The path between two nodes.
 #[derive(Clone)]
 struct Way {
     ends: [Option<SocketAddr>; 2],
@@ -62,7 +62,7 @@ impl Net {
         }
     }
 
-    /// The same network, for the node at this address.
+    /// Returns the handle for the node at this address.
     pub fn of(&self, own: SocketAddr) -> Net {
         Net {
             own: Some(own),
@@ -70,17 +70,17 @@ impl Net {
         }
     }
 
-    /// From now on everything takes this long from and to a node.
+    /// Sets the latency of all traffic to and from a node.
     pub fn slow_down(&self, node: SocketAddr, delay: Duration) {
         self.shared.slow.lock().insert(node, delay);
     }
 
-    /// All are as fast as at first.
+    /// Restores the default latency for all nodes.
     pub fn heal(&self) {
         self.shared.slow.lock().clear();
     }
 
-    /// Connections that come to an address. Who listened there before does not any more.
+    /// Returns the incoming connections for an address, replacing any previous listener.
     pub fn listen(&self, address: SocketAddr) -> impl Stream<Item = io::Result<DuplexStream>> + use<> {
         let (arrived, arriving) = mpsc::channel(100);
         self.shared.listeners.lock().insert(address, arrived);
@@ -118,7 +118,7 @@ impl Network for Net {
     }
 }
 
-/// Hands on what one side writes, each piece after the delay.
+/// Forwards one direction of a connection, delaying each chunk by the path's latency.
 async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin + Send + 'static, way: Way) {
     let (sent, mut under_way) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES);
     tokio::spawn(async move {
@@ -128,7 +128,7 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
                 return;
             }
         }
-        // The other side may be gone, too.
+        // The receiving end may already be closed.
         let _ = to.shutdown().await;
     });
     let mut piece = vec![0; PIECE_BYTES];

@@ -1,4 +1,4 @@
-//! Rows on the same disk.
+//! The state store of the simulated disk.
 
 use bytes::Bytes;
 use mainstem_storage::{Batch, Rows, StateStore, StorageError};

@@ -1,4 +1,4 @@
-//! Rows on RocksDB.
+//! The [`StateStore`] implementation on RocksDB.
 
 mod snapshot;
 
@@ -24,7 +24,7 @@ use crate::options::Options;
 use crate::staging::Staging;
 use crate::state::{Batch, Op, Rows, StateStore, delete_existing};
 
-/// The rows' database.
+/// The state database.
 pub struct RocksState {
     db: DB,
     options: rocksdb::Options,
@@ -71,7 +71,7 @@ impl RocksState {
         self.options.get_ticker_count(ticker)
     }
 
-    /// Reads and checks every block. Returns how many rows there are.
+    /// Reads and verifies every block. Returns the number of rows.
     pub fn verify(&self) -> Result<u64, StorageError> {
         let mut reads = rocksdb::ReadOptions::default();
         reads.fill_cache(false);
@@ -105,9 +105,9 @@ impl RocksState {
         })
     }
 
-    /// Who is told of damage that is found later.
+    /// Connects the state to the log, which handles its errors and tracks free space.
     pub fn tell(&self, log: Arc<Shared>) {
-        // There is one log.
+        // This is called only once.
         let _ = self.told.set(log);
     }
 
@@ -122,9 +122,9 @@ impl RocksState {
         error
     }
 
-    /// Writes until there is room for it: what is dropped here could not be made good. A disk that fails is the end.
+    /// Retries a write until the disk has space, because dropping it would be unrecoverable. A disk failure aborts the process.
     fn persist(&self, write: impl Fn() -> Result<(), rocksdb::Error>) -> Result<(), StorageError> {
-        // Nobody is told of a state that is only being made.
+        // No log is attached while the state is being created or repaired.
         let Some(log) = self.told.get() else {
             return write().map_err(|error| self.error(&error));
         };
@@ -149,11 +149,11 @@ fn db_options(access: Access, options: &Options) -> rocksdb::Options {
     let mut base = base_options(access, options);
     let cache = Cache::new_lru_cache(options.state_cache_bytes);
     let mut table = BlockBasedOptions::default();
-    // Rows are read one by one, anywhere: each read unpacks a block.
+    // Use small blocks, because reads are random and each one decompresses a block.
     table.set_block_size(4 << 10);
     table.set_block_cache(&cache);
     table.set_bloom_filter(10.0, false);
-    // Indexes and filters are in parts, which come and go with the cache like any block: RAM does not grow with rows.
+    // Partitioned indexes and filters are cached like any other block, so memory does not grow with the number of rows.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
     table.set_metadata_block_size(4 << 10);
@@ -165,7 +165,7 @@ fn db_options(access: Access, options: &Options) -> rocksdb::Options {
     base.set_compression_type(DBCompressionType::Lz4);
     base.set_write_buffer_size(options.state_buffer_bytes);
     base.set_max_write_buffer_number(3);
-    // Most rows that are asked for have not changed lately.
+    // Add a memtable filter, because most lookups are for rows that have not changed recently.
     base.set_memtable_whole_key_filtering(true);
     base.set_memtable_prefix_bloom_ratio(0.02);
     base.set_target_file_size_base(32 << 20);
@@ -224,7 +224,7 @@ impl StateStore for RocksState {
         self.staging.put(key, value)
     }
 
-    /// Formats 1 and 2 staged values as rows. Those come first: files beside them were left before a downgrade.
+    /// Formats 1 and 2 staged values as rows. A row takes precedence, because a file with the same key predates a downgrade.
     fn staged(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         match self.get(key)? {
             None => self.staging.get(key).map_err(|error| self.found(error)),
@@ -249,8 +249,7 @@ impl StateStore for RocksState {
     fn flush(&self) -> Result<(), StorageError> {
         self.writable()?;
         self.persist(|| {
-            // What fails stays in a queue, and the database does not recover while there is something in it: it is asked first
-            // whether it takes anything.
+            // Probe with an empty write first. A failed flush stays queued, and RocksDB cannot recover while one is queued.
             self.db.write_opt(WriteBatch::default(), &self.unlogged)?;
             self.db.flush()
         })
@@ -262,7 +261,7 @@ fn bounded(mut reads: ReadOptions, keys: Range<&[u8]>) -> ReadOptions {
     reads
 }
 
-/// For whoever does not wait for the disk.
+/// Read options that use only memtables and the block cache.
 fn in_ram() -> ReadOptions {
     let mut reads = ReadOptions::default();
     reads.set_read_tier(ReadTier::BlockCache);

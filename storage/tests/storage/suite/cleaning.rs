@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::*;
 
-/// Needs the entries that it is told; of odd ones only their first half.
+/// Reports the given entries as live. Stripping keeps only the first 50 bytes of those with odd indexes.
 pub struct Needs {
     indexes: Mutex<BTreeSet<u64>>,
     len: u64,
@@ -61,7 +61,7 @@ pub fn check_kept(log: &dyn LogStore, index: u64, len: usize) {
         expected
     };
     let got = log.get(A, index).unwrap();
-    // What is not cleaned yet is whole.
+    // An entry that has not been cleaned yet is still complete.
     assert!(got == expected || got == data(A, index, len), "{index}");
 }
 
@@ -102,7 +102,7 @@ pub fn cleaning_keeps_what_is_needed(mut store: Box<dyn Factory>) {
     append(log, B, 10, 200);
     append(log, A, 5000, 200);
     let (bytes, dead) = (log.bytes(A, 0..4900), log.dead_bytes(A, 0..4900));
-    // At most each has a frame of its own.
+    // The upper bound allows for one frame per entry.
     assert!((980_000..1_400_000).contains(&bytes), "{bytes}");
     let live = needed.iter().filter(|index| **index < 4900).count() as u64 * 200;
     assert_eq!(bytes - dead, live);
@@ -137,7 +137,7 @@ pub fn cleaning_again_and_again_keeps_what_is_needed(mut store: Box<dyn Factory>
         log.open_group(A, Kept::Synced).unwrap();
         let to = (round + 1) * 1500;
         needed.extend((round * 1500..to).step_by(11));
-        // Half of what there is goes each time.
+        // Half of the live entries die in each round.
         needed = needed
             .iter()
             .copied()

@@ -4,15 +4,15 @@ use std::thread;
 use mainstem_storage::sim::SimLog;
 use mainstem_storage::{Clock, Env};
 
-/// Holds up what makes a log durable.
+/// Lets a test pause and single-step the log's writes.
 pub trait Gate {
-    /// From now on nothing becomes durable.
+    /// Blocks writes, so that nothing more becomes durable.
     fn hold(&self);
-    /// Waits until a write is at the gate, in a store that writes one by one.
+    /// Waits until a write is blocked. Does nothing for the simulated store.
     fn reached(&self);
-    /// Lets the next write through, in a store that writes one by one; else all that wait.
+    /// Lets the next write proceed. The simulated store completes all pending writes.
     fn step(&self);
-    /// Lets all through, from now on.
+    /// Unblocks all writes.
     fn release(&self);
 }
 
@@ -32,7 +32,7 @@ impl Gate for Arc<SimLog> {
     }
 }
 
-/// Stops the real store's writer: it looks at the clock before and after each synced write.
+/// Blocks the RocksDB store's writer through the injected clock, which it reads before and after each synced write.
 #[derive(Default)]
 pub struct WriterGate(Arc<Clockwork>);
 
@@ -59,7 +59,7 @@ impl WriterGate {
         }
     }
 
-    /// Calls this on the writer's thread before and after each write.
+    /// Sets a callback that runs on the writer thread before and after each write.
     #[allow(dead_code, reason = "not every test does")]
     pub fn at_write(&self, call: impl FnMut() + Send + 'static) {
         self.0.lock().at_write = Some(Box::new(call));
@@ -68,7 +68,7 @@ impl WriterGate {
 
 impl Drop for WriterGate {
     fn drop(&mut self) {
-        // Also after a failure: the store ends when its writer does.
+        // Release even if the test panics, because closing the store joins the writer.
         self.release();
     }
 }
@@ -97,7 +97,7 @@ impl Gate for WriterGate {
     fn step(&self) {
         let mut inner = self.0.lock();
         inner.permits += 1;
-        // It is not at the gate any more, so that `reached` waits for the next one.
+        // Clear the flag now, so that `wait_blocked` waits for the next write.
         inner.is_waiting = false;
         self.0.changed.notify_all();
     }

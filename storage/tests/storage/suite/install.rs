@@ -20,7 +20,7 @@ pub(super) fn is_missing(log: &dyn LogStore, index: u64) -> bool {
     matches!(log.get(A, index), Err(StorageError::Missing { .. }))
 }
 
-/// All of a range, in pieces.
+/// Collects all pages of `live_entries` for a range.
 pub(super) fn live(log: &dyn LogStore, group: GroupId, range: Range<u64>) -> BTreeMap<u64, Bytes> {
     let (mut found, mut next) = (BTreeMap::new(), range.start);
     while next < range.end {
@@ -193,7 +193,7 @@ pub fn what_is_pinned_stays(mut store: Box<dyn Factory>) {
         wait(|done| log.purge(group, first, "p".into(), done)).unwrap();
     }
     assert!(clean(log).bytes_freed > 500_000);
-    // Its first entries may share a segment with pinned ones.
+    // Check a later entry of B, because its first ones may share a segment with pinned entries of A.
     assert!(matches!(log.get(B, 1500), Err(StorageError::Missing { .. })));
     assert!(live(log, A, 0..8900).len() < 6000);
     check(log, A, 0..3500, 200);
@@ -207,7 +207,7 @@ pub fn what_is_restored_under_a_pin_stays(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Kept::Synced).unwrap();
-    // It knows nothing of what is restored.
+    // The liveness source considers all restored entries dead.
     log.set_liveness(A, Needs::new([], 200));
     append(log, A, 500, 200);
     wait(|done| log.reset(A, 2000, "p".into(), done)).unwrap();
@@ -300,7 +300,7 @@ pub fn rows_are_scanned_as_they_were(mut store: Box<dyn Factory>) {
     state.write(batch).unwrap();
     let (mut found, mut pieces) = (Vec::new(), 0);
     scan(state, vec![2]..vec![3], 1000, &mut |piece| {
-        // What is written meanwhile is not seen.
+        // The scan does not see concurrent writes.
         let mut batch = Batch::default();
         batch.delete_range([2], [3]);
         state.write(batch).unwrap();

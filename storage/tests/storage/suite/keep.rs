@@ -1,4 +1,4 @@
-//! Replacing the end of a log, with what is below it kept.
+//! Replaces the end of a log while keeping its prefix, as an incremental snapshot does.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use mainstem_storage::{Bounds, Kept, LogStore};
 use super::install::{entries, is_missing, live};
 use super::*;
 
-/// What is kept ends here, and the log goes on there.
+/// The kept prefix ends at `PREFIX_END`, and the log resumes at `RESUME_AT`.
 const CUT: u64 = 300;
 const NEXT: u64 = 1000;
 
-/// Everything that can be read of the kept and the restored.
+/// All entries that should be readable below the log: the kept prefix and the restored ones.
 fn expected() -> BTreeMap<u64, Bytes> {
     let all = entries(A, 0..CUT).into_iter().chain(entries(B, restored()));
     all.map(|entry| (entry.index, entry.data)).collect()
@@ -21,7 +21,7 @@ fn restored() -> impl Iterator<Item = u64> {
     (CUT + 5..NEXT).step_by(3)
 }
 
-/// Takes the first of the steps by which the log is replaced; `true`: that was all of them.
+/// Runs the first `steps` steps of the replacement. Returns whether it is complete.
 fn replace(log: &dyn LogStore, steps: usize) -> bool {
     let pieces: Vec<u64> = restored().collect();
     let mut pieces = pieces.chunks(60);
@@ -53,7 +53,7 @@ pub fn what_is_below_a_cut_stays_when_the_log_goes_on_behind_a_gap(mut store: Bo
     append(log, A, 500, 200);
     wait(|done| log.purge(A, 200, "p".into(), done)).unwrap();
     drop(opened);
-    // Each time it is interrupted one step later, and begun again.
+    // Interrupt the replacement one step later each time, then reopen the store and start over.
     for steps in 0.. {
         let opened = store.open();
         let log = &*opened.log;

@@ -1,4 +1,4 @@
-//! What every store promises.
+//! The conformance suite that every store implementation must pass.
 
 mod cleaning;
 mod gate;
@@ -22,17 +22,17 @@ pub use log::*;
 pub use rows::*;
 pub use truncation::*;
 
-/// A store that is open.
+/// An open store under test.
 pub struct Opened {
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
     pub gate: Box<dyn Gate>,
-    /// Closed when it is dropped.
+    /// Keeps the store open until dropped.
     #[allow(dead_code, reason = "it is held")]
     pub keep: Box<dyn Any>,
 }
 
-/// Opens the same store again and again. The one before must be dropped.
+/// Opens the same store repeatedly. The previous instance must be dropped first.
 pub trait Factory {
     fn open(&mut self) -> Opened;
 }
@@ -40,14 +40,14 @@ pub trait Factory {
 pub const A: GroupId = GroupId(1);
 pub const B: GroupId = GroupId(2);
 
-/// Waits for a completion.
+/// Starts an operation and blocks until it completes.
 pub fn wait(start: impl FnOnce(Done)) -> Result<(), StorageError> {
     let (done, finished) = mpsc::sync_channel(1);
     start(Box::new(move |result| done.send(result).unwrap()));
     finished.recv().unwrap()
 }
 
-/// An entry whose bytes tell its group and index.
+/// Generates entry data that identifies its group and index.
 pub fn data(group: GroupId, index: u64, len: usize) -> Bytes {
     let text = format!("{}/{index}/", group.0);
     text.bytes()
@@ -73,7 +73,7 @@ pub fn append(log: &dyn LogStore, group: GroupId, to: u64, len: usize) {
     }
 }
 
-/// Reads a range entry by entry and as a whole, and compares it with what [`append`] wrote.
+/// Reads a range both entry by entry and in batches, and compares it with what [`append`] wrote.
 pub fn check(log: &dyn LogStore, group: GroupId, range: std::ops::Range<u64>, len: usize) {
     for index in range.clone() {
         assert_eq!(

@@ -2,7 +2,7 @@ use mainstem_storage::{Entry, Kept, LogStore};
 
 use super::*;
 
-/// Entries as another leader would have written them.
+/// Entries with different contents, as a new leader would write them.
 fn other(range: std::ops::Range<u64>, len: usize) -> Vec<Entry> {
     let other = |index| Entry {
         index,
@@ -11,7 +11,7 @@ fn other(range: std::ops::Range<u64>, len: usize) -> Vec<Entry> {
     range.map(other).collect()
 }
 
-/// Entries in one call, so that they share frames.
+/// Entries with the original contents, for appending in one call so that they share frames.
 fn own(range: std::ops::Range<u64>, len: usize) -> Vec<Entry> {
     let own = |index| Entry {
         index,
@@ -39,15 +39,15 @@ fn check_other(log: &dyn LogStore, from: u64, range: std::ops::Range<u64>, len: 
     }
 }
 
-/// Has everything that is written leave RAM.
+/// Evicts all written entries from the in-memory tail.
 fn push_out(log: &dyn LogStore) {
     let next = log.bounds(B).next;
     wait(|done| log.append(B, other(next..next + 1, 20_000), done)).unwrap();
-    // It leaves between two writes.
+    // Eviction follows the write's completion, so wait for one more operation.
     wait(|done| log.sync(B, done)).unwrap();
 }
 
-/// What was cut off is never read again, whatever is in caches or on its way to the disk.
+/// Truncated entries are never read again, whether from caches or from pending writes.
 pub fn what_was_truncated_is_never_read_again(mut store: Box<dyn Factory>) {
     for from in [103, 297, 303] {
         let opened = store.open();
@@ -79,7 +79,7 @@ pub fn what_was_truncated_is_never_read_again(mut store: Box<dyn Factory>) {
     }
 }
 
-/// A frame that is read while its end is cut off does not come back for what is written behind the cut.
+/// A frame that is cached during a truncation is not served for the entries that replace its end.
 pub fn a_frame_read_during_a_truncation_is_not_kept(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;
@@ -100,13 +100,13 @@ pub fn a_frame_read_during_a_truncation_is_not_kept(mut store: Box<dyn Factory>)
     check_other(log, 105, 0..125, 200);
 }
 
-/// An append that was handed over before a truncation and ends after it says nothing about what came after.
+/// An append that completes after a later truncation was queued must not mark the replacement entries as durable.
 pub fn an_append_that_ends_after_a_truncation_came_before_it(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Kept::Synced).unwrap();
     opened.gate.hold();
-    // More than RAM keeps, so that it leaves as soon as it is written.
+    // Append more than the tail holds, so that it is evicted as soon as it is written.
     log.append(A, own(0..100, 400), Box::new(|result| result.unwrap()));
     opened.gate.reached();
     log.truncate(A, 50, Box::new(|result| result.unwrap()));
@@ -123,7 +123,7 @@ pub fn an_append_that_ends_after_a_truncation_came_before_it(mut store: Box<dyn 
     check_other(log, 50, 0..60, 400);
 }
 
-/// Two truncations on their way at once.
+/// Several truncations are pending at once.
 pub fn truncations_in_a_row_are_kept_apart(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;

@@ -27,7 +27,7 @@ pub fn transactions(brokers: &str) -> Result<()> {
         .create()?;
     reader.subscribe(&["rs"])?;
     for value in [b"a", b"b"] {
-        // It returns without a message for each event.
+        // `poll` returns without a message for each client event, so try several times.
         let got = (0..4)
             .find_map(|_| reader.poll(PATIENCE / 2))
             .context("a record")??;

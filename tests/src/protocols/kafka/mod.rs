@@ -36,7 +36,7 @@ const MAX_BYTES: &[u8] = &(1_i32 << 20).to_be_bytes();
 pub struct Kafka {
     endpoint: Endpoint,
     connection: Option<(SocketAddr, kafka::Client)>,
-    /// The topic that the connected node is known to lead.
+    /// Topic whose leader is known to be the connected node.
     led: Option<String>,
     /// Topic, producer ID and next sequence number.
     producer: Option<(String, i64, i32)>,
@@ -277,7 +277,7 @@ fn string(text: &str) -> Vec<u8> {
     [&(text.len() as i16).to_be_bytes(), text.as_bytes()].concat()
 }
 
-/// A list of one topic with partition 0.
+/// Encodes a topic list that holds only partition 0 of `topic`.
 fn partition(topic: &str) -> Vec<u8> {
     [ONE_ITEM, &string(topic), ONE_ITEM, &[0; 4]].concat()
 }
@@ -286,7 +286,7 @@ fn skip(response: &[u8], bytes: usize) -> Result<Cursor<'_>> {
     response.get(bytes..).map(Cursor).context("truncated response")
 }
 
-/// Reads an error code.
+/// Reads an error code and fails unless it is zero. Transient codes become [`Retriable`].
 fn check(response: &mut Cursor) -> Result<()> {
     let code = response.number(2)? as i16;
     ensure!(!matches!(code, 3 | 5..=7 | 14..=16), Retriable(code));

@@ -1,4 +1,4 @@
-//! Uncompressed records of format 2.
+//! Encodes and decodes uncompressed Kafka records (message format v2).
 
 use anyhow::Result;
 
@@ -12,10 +12,10 @@ const HEADERS: HeaderNames = &[
     (Property::MessageId, "message-id"),
     (Property::UserId, "user-id"),
 ];
-/// The fields of a batch between its length and its record count.
+/// Size of the batch fields between the length and the record count.
 const BATCH_HEADER_BYTES: usize = 45;
 
-/// The first record of a batch, with its length.
+/// Encodes a message as a length-prefixed record with offset delta 0.
 pub(super) fn encode(message: &Message) -> Vec<u8> {
     let mut record = vec![0; 3];
     put_bytes(
@@ -34,7 +34,7 @@ pub(super) fn encode(message: &Message) -> Vec<u8> {
     out
 }
 
-/// The records of whole batches, with their offsets.
+/// Decodes complete batches into messages with their offsets.
 pub(super) fn decode(batches: &[u8]) -> Result<Vec<(u64, Message)>> {
     let (mut input, mut messages) = (Cursor(batches), Vec::new());
     while !input.0.is_empty() {

@@ -1,4 +1,4 @@
-//! The steps that all paths share.
+//! Runs one cell of the permission matrix, and provides the steps that all access paths share.
 
 use std::fmt;
 
@@ -13,14 +13,14 @@ pub struct Cell<'a> {
     pub brokers: &'a Brokers,
     pub case: &'a Case<'a>,
     pub user: Endpoint,
-    /// The user's client of the REST proxy.
+    /// REST proxy client, logged in as the restricted user.
     pub rest: mainstem_tests::http::Client,
-    /// On another node, if there is one.
+    /// The administrator's endpoint. In a cluster it is on a different node than the user's.
     pub admin: Endpoint,
-    /// The protected queue or exchange.
+    /// Name of the protected queue or exchange.
     pub protected: &'a str,
     pub own: &'a str,
-    /// The protected subject, a permitted one, and a filter that matches both.
+    /// The protected subject. `open_subject` is a permitted one, and `wildcard` matches both.
     pub subject: String,
     pub open: String,
     pub wildcard: String,
@@ -29,7 +29,7 @@ pub struct Cell<'a> {
     turn: Turn,
 }
 
-/// Ends a cell early: the broker has refused the user, as it should.
+/// Marker error that ends a cell successfully because the broker refused the user as expected.
 #[derive(Debug)]
 struct Refused;
 
@@ -74,7 +74,7 @@ impl<'a> Cell<'a> {
         Ok(())
     }
 
-    /// Runs the user's preparations, and returns once the rule is in force.
+    /// Runs the user's setup, then waits until the rule is in force.
     pub fn set_up<T>(&self, prepare: impl FnOnce(&Endpoint) -> Result<T>) -> Result<T> {
         let mut result = prepare(&self.user).context("setup");
         if self.case.timing == Timing::AfterReload || self.case.path.policy == Policy::Closed {
@@ -85,7 +85,8 @@ impl<'a> Cell<'a> {
         result
     }
 
-    /// Ends the cell successfully if the user was refused or disconnected, and should be. Silence is no refusal.
+    /// Turns an error into [`Refused`] if the case expects the user to be refused or disconnected. A timeout does not count as a
+    /// refusal.
     pub fn refusable<T>(&self, result: Result<T>) -> Result<T> {
         result.map_err(|error| {
             match self.case.is_permitted() || self.case.is_filtered() || is_timeout(&error) {
@@ -95,7 +96,7 @@ impl<'a> Cell<'a> {
         })
     }
 
-    /// Whether the probe got through, for a cell that tries again after a refusal.
+    /// Maps [`Refused`] to `Ok(false)`, so that a cell can continue with another attempt.
     pub fn unless_refused(result: Result<bool>) -> Result<bool> {
         match result {
             Err(error) if error.is::<Refused>() => Ok(false),
@@ -103,7 +104,7 @@ impl<'a> Cell<'a> {
         }
     }
 
-    /// Accepts a refusal without trusting it, and waits for the controls.
+    /// Ignores an expected refusal and waits for the control cases. The caller must still check that the probe had no effect.
     pub fn attempted<T>(&self, result: Result<T>) -> Result<()> {
         if let Err(error) = self.refusable(result)
             && !error.is::<Refused>()
@@ -121,7 +122,7 @@ impl<'a> Cell<'a> {
         }
     }
 
-    /// Whether the probe arrives before the sentinel. A permitted probe may arrive after it.
+    /// Returns whether the probe arrives before the sentinel. In a permitted case, waits for the probe even after the sentinel.
     pub fn receives_probe(&self, reader: &mut dyn Client) -> Result<bool> {
         loop {
             let body = reader.receive()?.body;
@@ -133,7 +134,7 @@ impl<'a> Cell<'a> {
         }
     }
 
-    /// Whether the administrator finds the probe in a queue.
+    /// Reads `queue` as the administrator and returns whether it holds the probe.
     pub fn queue_has_probe(&self, queue: &str) -> Result<bool> {
         let mut admin = Amqp::connect(&self.admin)?;
         admin.send(queue, &self.sentinel)?;
@@ -141,7 +142,7 @@ impl<'a> Cell<'a> {
         self.receives_probe(&mut admin)
     }
 
-    /// Creates the protected queue, and the protected exchange that leads to it if the path needs one.
+    /// Declares the protected queue and, if the path needs it, the protected exchange that routes to it.
     pub fn declare(&self) -> Result<Amqp> {
         let mut admin = Amqp::connect(&self.admin)?;
         admin.declare_queue(self.protected, &[])?;
@@ -161,7 +162,7 @@ impl<'a> Cell<'a> {
         }
     }
 
-    /// Whether what the user sends reaches the protected resource.
+    /// Runs `prepare` and `send`, and returns whether the probe reached the protected resource.
     pub fn writes<T, U>(
         &self,
         prepare: impl FnOnce(&Endpoint) -> Result<T>,
@@ -181,7 +182,7 @@ impl<'a> Cell<'a> {
         Ok(self.receives_probe(&mut live)? || self.receives_probe(&mut stored)?)
     }
 
-    /// Has the administrator publish the probe on the protected subject through each protocol.
+    /// Publishes the probe as the administrator on the protected subject, through each live protocol.
     pub fn publish_probes(&self) -> Result<()> {
         for protocol in Protocol::LIVE {
             self.admin
@@ -199,7 +200,7 @@ impl<'a> Cell<'a> {
         self.admin.connect(protocol)?.publish(&self.open, &self.sentinel)
     }
 
-    /// Whether a response has the probe, as text or in base64.
+    /// Returns whether a response contains the probe, as text or in base64.
     pub fn reveals_probe(&self, response: Result<impl ToString>) -> Result<bool> {
         let (response, probe) = (self.refusable(response)?.to_string(), &self.probe.body);
         Ok(response.contains(probe) || response.contains(&data_encoding::BASE64.encode(probe.as_bytes())))

@@ -1,4 +1,5 @@
-//! Denied subjects that a stream holds but no longer captures, on the paths that do not fit the table.
+//! Tests of denied subjects that a stream still stores but no longer captures, on access paths that do not fit the permission
+//! matrix.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::http;
@@ -18,7 +19,8 @@ fn start(nodes: usize) -> Result<(Brokers, Nats)> {
     Ok((brokers, admin))
 }
 
-/// Creates `s` with one replica, and the messages "before", "secret" and "after".
+/// Creates the single-replica stream `s` with the messages "before", "secret" and "after", then removes the denied subject from
+/// its configuration.
 fn fill(admin: &mut Nats) -> Result<()> {
     let config = json!({"name": "s", "subjects": ["news", "hr.>"], "num_replicas": 1, "allow_direct": true});
     admin.call("STREAM.CREATE.s", &config)?;

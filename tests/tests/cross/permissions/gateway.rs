@@ -1,4 +1,4 @@
-//! Paths through the HTTP gateway.
+//! Access paths through the HTTP gateway.
 
 use anyhow::{Context, Result};
 use mainstem_tests::http;
@@ -9,7 +9,7 @@ use super::cell::Cell;
 use super::rules::Policy::{Checked, Closed, Filtered};
 use super::{Table, internal, reads, writes};
 
-/// On the paths whose names start with this, [`Endpoint::connect`] takes the user through the gateway.
+/// For paths whose name has this prefix, [`Endpoint::connect`] connects the user through the gateway.
 pub const PREFIX: &str = "HTTP";
 
 pub fn add(table: &mut Table) {
@@ -137,7 +137,7 @@ fn kept_read(cell: &Cell, path: &str, publish: impl FnOnce() -> Result<()>) -> R
 }
 
 fn request(cell: &Cell) -> Result<bool> {
-    // The stream responds.
+    // Create a stream whose PubAck serves as the response.
     Nats::connect(&cell.admin)?.prepare(cell.own)?;
     cell.writes(
         |_| Ok(()),
@@ -175,7 +175,7 @@ fn transaction(cell: &Cell) -> Result<bool> {
 
 fn will(cell: &Cell) -> Result<bool> {
     let session = json!({ "clean": true, "will": { "topic": cell.subject.replace('.', "/"), "data": cell.probe.body } });
-    // A takeover publishes the will.
+    // Taking over the session publishes its will.
     cell.writes(
         |user| {
             send(

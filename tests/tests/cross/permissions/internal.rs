@@ -1,4 +1,4 @@
-//! Paths through the broker's own subjects, streams, headers and operator requests.
+//! Access paths through the broker's internal subjects, streams and headers, and through operator requests.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Message, Mqtt, Nats, Property, Protocol, Stomp};
@@ -139,7 +139,7 @@ fn accepts(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
         .map(|_| true)
 }
 
-/// Stores the probe as a retained message, and for the session that is returned.
+/// Publishes the probe as a retained message, and returns a subscribed session so that the probe is also stored for delivery.
 fn retain_probe(cell: &Cell) -> Result<Mqtt> {
     let mut admin = Mqtt::connect(&cell.admin)?.retaining();
     admin.subscribe(&cell.subject)?;
@@ -245,7 +245,7 @@ pub fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
     })
 }
 
-/// A subject with a NUL must not be shown as the subject without it.
+/// Returns whether a subject with a trailing NUL is delivered as the protected subject, which must never happen.
 fn nul(cell: &Cell, protocol: Protocol) -> Result<bool> {
     let mut admin = Mqtt::connect(&cell.admin)?;
     admin.subscribe(&cell.wildcard)?;
@@ -285,7 +285,7 @@ pub fn forge(cell: &Cell, protocol: Protocol) -> Result<bool> {
     }
 }
 
-/// A subscriber must neither see nor block the deliveries of a queue.
+/// Returns whether a wildcard subscriber sees queue deliveries. It must neither see nor block them.
 fn snoop(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
     let mut amqp = cell.declare()?;
     let mut reader = cell.set_up(|user| {

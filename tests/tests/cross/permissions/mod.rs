@@ -1,7 +1,10 @@
-//! Every path to a subject, queue or exchange, under every kind of rule, set up before the rule is loaded and after.
+//! Permission matrix: tests every access path to a subject, queue or exchange against every kind of rule, with the client set up
+//! both before and after the rule is loaded.
 //!
-//! Each cell has its own user, names and thread, and tries to get a probe message along its path. Cells advance in steps:
-//! the restricted users try first, then the controls must succeed, and only then are sentinels sent to prove absence.
+//! Each cell (combination) has its own user, names and thread, and tries to get a probe message along its path. Cells advance in
+//! lockstep: restricted users try first, then the permitted control cases must succeed, and only then are sentinel messages sent
+//! to prove that no denied probe arrived.
+//!
 //! `CROSS_PATHS=text,text` selects paths by name.
 
 mod cell;
@@ -25,10 +28,10 @@ use self::cell::Cell;
 use self::rules::{Case, Policy, Resource, Side, Timing};
 use crate::brokers::{ADMIN, Brokers, join, user};
 
-/// Limits the open sockets. Each batch has its own reload.
+/// Bounds the number of open sockets. Each batch reloads the configuration for its own users.
 const PATHS_PER_BATCH: usize = 4;
 
-/// Returns whether the probe got through.
+/// Sends a probe message along a path, and returns whether it got through.
 type Attempt = dyn Fn(&Cell) -> Result<bool> + Sync;
 
 struct Path {
@@ -60,7 +63,7 @@ impl Table {
     }
 }
 
-/// One end of the channels by which a cell and the scheduler take turns. A finished cell has closed its end.
+/// One end of the channel pair with which a cell's thread and the scheduler take turns. A finished cell drops its end.
 struct Turn(SyncSender<()>, Receiver<()>);
 
 impl Turn {

@@ -1,4 +1,4 @@
-//! Paths that a subscribe rule must close.
+//! Access paths that a subscribe rule must block.
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Kafka, Message, Mqtt, Nats, Protocol, Stomp};
@@ -127,7 +127,8 @@ pub fn add(table: &mut Table) {
     });
 }
 
-/// Unless the subscription must survive the rule, the sentinel gets a subscription of its own.
+/// Subscribes to `filter`. Adds a separate subscription for the sentinel, unless `filter` is expected to keep delivering under
+/// the rule.
 fn subscribe<C: Client + ?Sized>(cell: &Cell, mut client: Box<C>, filter: &str) -> Result<Box<C>> {
     if !cell.case.is_filtered() {
         client.subscribe(&cell.open)?;
@@ -174,7 +175,7 @@ fn retained(cell: &Cell) -> Result<bool> {
     cell.receives_probe(&mut reader)
 }
 
-/// Has the administrator send the probe to the protected queue or exchange.
+/// Sends the probe as the administrator to the protected queue or exchange.
 fn route_probe(cell: &Cell) -> Result<()> {
     let (exchange, key) = cell.route();
     Amqp::connect(&cell.admin)?.publish_to(exchange, key, &cell.probe)?;
@@ -182,7 +183,8 @@ fn route_probe(cell: &Cell) -> Result<()> {
     Ok(())
 }
 
-/// The administrator reads the queue, so that a removed user's routes are tried too.
+/// Returns whether the route that `link` creates brings the probe into the user's queue. The administrator reads the queue, so
+/// this also works after the user is removed.
 pub fn into_own_queue<T>(cell: &Cell, link: impl FnOnce(&Endpoint) -> Result<T>) -> Result<bool> {
     if cell.case.path.resource == Resource::Subject {
         cell.set_up(link)?;

@@ -1,4 +1,4 @@
-//! Paths to the schemas of a topic.
+//! Access paths to a topic's schemas.
 
 use anyhow::Result;
 use mainstem_tests::http::Client;
@@ -10,7 +10,7 @@ use super::rules::Policy::{Checked, FullAccess};
 use super::rules::{Resource, Side};
 use super::{Table, reads, writes};
 
-/// Producers read schemas too, so only rules on both sides hide one.
+/// Producers also read schemas, so hiding one takes both a publish rule and a subscribe rule.
 const READ: (Side, Resource) = (Side::Both, Resource::Subject);
 
 pub fn add(table: &mut Table) {
@@ -58,7 +58,7 @@ fn client(cell: &Cell, endpoint: &Endpoint, node: usize) -> Result<Client> {
     Ok(Client::of(server, "registry")?.login(&endpoint.user, &endpoint.user))
 }
 
-/// Returns the schema's ID.
+/// Registers a schema that contains the probe, and returns its ID.
 fn register_probe(cell: &Cell) -> Result<Value> {
     let body = json!({"schema": json!({"type": "int", "note": cell.probe.body}).to_string()});
     let path = format!("/subjects/{}-value/versions", cell.subject);

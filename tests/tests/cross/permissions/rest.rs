@@ -1,4 +1,4 @@
-//! Paths through the Kafka REST proxy.
+//! Access paths through the Kafka REST proxy.
 
 use anyhow::{Context, Result};
 use mainstem_tests::http;
@@ -107,7 +107,7 @@ fn consume(cell: &Cell, route: &str, source: &Value) -> Result<bool> {
             .ok()
     })?;
     admin.send(&cell.subject, &cell.probe)?;
-    // Even without waiting, a poll reads what is stored.
+    // A poll with a zero timeout still returns stored records.
     let timeout_ms = if cell.case.is_permitted() { 30_000 } else { 0 };
     cell.reveals_probe(
         cell.rest

@@ -1,4 +1,4 @@
-//! The columns of the table, and the outcome that each cell expects.
+//! The rules and timings of the permission matrix, and the expected outcome of each cell.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ pub enum Side {
     Both,
 }
 
-/// What the rule protects.
+/// Kind of resource that a rule protects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Resource {
     Subject,
@@ -24,23 +24,23 @@ pub enum Resource {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
-    /// Needs permission for the resource.
+    /// Requires permission for the resource.
     Checked,
-    /// The same, but under a deny rule the wildcard subscription keeps delivering other subjects.
+    /// Like `Checked`, but under a deny rule a wildcard subscription keeps delivering other subjects.
     Filtered,
     /// Permission for `$JS.API` is enough, unless a deny rule covers the resource.
     UnlessDenied,
-    /// The same, and what the user has set up outlives its removal.
+    /// Like `UnlessDenied`, and the path keeps working after the user who set it up is removed.
     OutlivesUser,
-    /// May reach other resources too, so any rule may forbid it.
+    /// Requires an unrestricted user, because the path can also reach other resources.
     FullAccess,
-    /// Closed even to unrestricted users. The sentinel is the positive control.
+    /// Forbidden even for unrestricted users. The sentinel serves as the positive control.
     Closed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
-    /// The positive control: no rule that covers the path.
+    /// Positive control: no rule covers the path.
     Control,
     AllowList,
     LiteralDeny,
@@ -49,7 +49,7 @@ enum Rule {
     RemovedUser,
 }
 
-/// When the user connects and sets up its path.
+/// Whether the user sets up its path before or after the reload that applies the rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timing {
     BeforeReload,
@@ -61,9 +61,9 @@ pub struct Case<'a> {
     pub timing: Timing,
     rule: Rule,
     pub number: usize,
-    /// Also the name of the protected queue or exchange, and the last token of the protected subject.
+    /// The user's name. It also names the protected queue or exchange, and is the last token of the protected subject.
     pub user: String,
-    /// The namespace of the cell's subjects, and the name of the queue, exchange or stream that the user may use.
+    /// First token of the cell's subjects, and the name of the queue, exchange or stream that the user may use.
     pub own: String,
 }
 

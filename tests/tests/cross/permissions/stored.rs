@@ -1,4 +1,4 @@
-//! Paths to a stored message after the route is removed: the stream's configuration no longer names the protected subject.
+//! Access paths to a stored message whose subject is protected but no longer appears in the stream's configuration.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Client, Kafka, Message, Mqtt, Nats, Protocol, retry};
@@ -11,7 +11,7 @@ use super::cell::Cell;
 use super::reads::SUBJECT;
 use super::rules::Policy::UnlessDenied;
 
-/// Leaves the probe as the first message of the stream `cell.own`.
+/// Stores the probe as the first message of the stream `cell.own`, then removes the route by which it arrived.
 type Removal = fn(&Cell) -> Result<()>;
 
 pub fn add(table: &mut Table) {
@@ -107,7 +107,7 @@ fn remove_origin(cell: &Cell, config: fn(Value) -> Value) -> Result<()> {
     keep_only_open(cell, &mut admin)
 }
 
-/// Every request must reveal the probe to a permitted user, and none to a denied one.
+/// Checks that each JetStream read request reveals the probe to a permitted user only.
 fn requests(cell: &Cell) -> Result<bool> {
     let mut client = cell.set_up(Nats::connect)?;
     let mut responses = Vec::new();
@@ -131,7 +131,8 @@ fn requests(cell: &Cell) -> Result<bool> {
             "{request}: revealed is {is_revealed}"
         );
     }
-    // Compression leaves only the first occurrence of a word as it is, and the user's name is also in the subject.
+    // Search for "probe" alone. Compression keeps only the first occurrence of a string literal, and the user name in the body
+    // also appears in the subject.
     let is_archived = cell.refusable(snapshot(&mut client, cell.own))?.contains("probe");
     ensure!(
         is_archived == cell.case.is_permitted(),
@@ -144,7 +145,7 @@ fn requests(cell: &Cell) -> Result<bool> {
     Ok(!cell.refusable(info)?["state"]["subjects"][&cell.subject].is_null())
 }
 
-/// A node runs few transfers at once, and refuses further ones.
+/// Takes one snapshot at a time, because a node refuses transfers beyond a small concurrency limit.
 fn snapshot(client: &mut Nats, stream: &str) -> Result<String> {
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();

@@ -1,4 +1,4 @@
-//! Paths that a publish rule must close.
+//! Access paths that a publish rule must block.
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Kafka, Mqtt, Nats, Protocol, Stomp};
@@ -209,7 +209,8 @@ fn transaction(cell: &Cell) -> Result<bool> {
     })
 }
 
-/// The administrator publishes to the user's exchange, so that a removed user's routes are tried too.
+/// Returns whether the route that `link` creates from the user's exchange reaches the protected resource. The administrator
+/// publishes, so this also works after the user is removed.
 fn through_own_exchange<T>(
     cell: &Cell,
     arguments: &[(&str, &str)],

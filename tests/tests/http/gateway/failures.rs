@@ -1,4 +1,4 @@
-//! The loss of a node.
+//! Tests of the gateway when a node fails.
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Nats, retry};
@@ -35,7 +35,7 @@ fn keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()> {
         Events::open(doomed, "nats/live", "")?,
     );
     replay.expect("1")?;
-    // As if the node had died between storing the messages and recording their keys.
+    // Simulate a crash between storing the messages and recording their idempotency keys.
     native.call("STREAM.PURGE.$MAINSTEM_http_keys", &json!({}))?;
     brokers.server(leader).signal(Signal::KILL)?;
 

@@ -1,4 +1,4 @@
-//! Bad input, and clients that misbehave.
+//! Tests of invalid input and misbehaving clients.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::http::Client;

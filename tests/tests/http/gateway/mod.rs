@@ -1,4 +1,4 @@
-//! The gateway. In a cluster, each request goes to the next node, as behind a load balancer.
+//! Tests of the HTTP gateway. In a cluster, requests go to the nodes round-robin, as they would behind a load balancer.
 
 #[allow(dead_code, reason = "shared with the cross-protocol tests")]
 #[path = "../../cross/brokers.rs"]
@@ -42,7 +42,7 @@ impl<'a> Site<'a> {
         self.brokers.endpoint(1, ADMIN)
     }
 
-    /// `request` is a method and a path below `/v1/`.
+    /// Sends `request`, a method and a path relative to `/v1/`, and returns the body of the successful response.
     fn ok(&self, request: &str, body: impl AsRef<[u8]>) -> Result<Value> {
         send(&self.client(), request, body)?
             .ok()
@@ -60,7 +60,7 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    /// Reads exactly these payloads, and returns their messages.
+    /// Polls `path`, checks that it returns exactly `payloads`, and returns the messages.
     fn expect(&self, path: &str, payloads: &[&str]) -> Result<Vec<Value>> {
         let mut messages = Vec::new();
         loop {
@@ -147,7 +147,7 @@ impl Events {
         Ok(events)
     }
 
-    /// The type and the data of the next event.
+    /// Returns the type and data of the next event.
     fn next(&mut self) -> Result<(String, Value)> {
         let (mut kind, mut data) = (String::new(), Value::Null);
         loop {

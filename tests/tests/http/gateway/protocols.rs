@@ -1,4 +1,4 @@
-//! What each protocol has of its own.
+//! Scenarios for the protocol-specific features of the gateway.
 
 use anyhow::{Context, Result};
 use mainstem_tests::protocols::{Client, Message, Mqtt, Nats, Property};
@@ -62,7 +62,7 @@ fn streams(site: &Site) -> Result<()> {
     site.fails(409, "GET nats/log.b?durable=d", "")?;
     site.ok("DELETE nats/log.a?durable=d", "")?;
     site.fails(404, "DELETE nats/log.a?durable=d", "")?;
-    // A lease outlasts the consumer's ack wait.
+    // A lease holds its message beyond the consumer's `ack_wait`.
     native.create_consumer(
         "log",
         "short",

@@ -1,4 +1,4 @@
-//! What all protocols share: leases, event streams, idempotency keys and binary payloads.
+//! Scenarios for gateway features common to all protocols: leases, event streams, idempotency keys and binary payloads.
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Client, Nats};
@@ -35,7 +35,7 @@ fn leases(site: &Site) -> Result<()> {
                 assert_eq!(send(&site.client().login(user, user), &ack, "")?.status, 404);
             }
         }
-        // A finished read takes nothing more, although it still has a lease.
+        // A completed read must not take further messages, even while it still holds a lease.
         for payload in ["2", "3"] {
             site.ok(&format!("POST {publish}"), payload)?;
         }

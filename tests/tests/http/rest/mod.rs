@@ -11,7 +11,7 @@ use mainstem_tests::server::{PATIENCE, Server};
 use mainstem_tests::{clients, kafka, watch};
 use serde_json::{Value, json};
 
-/// Three clients, on different nodes if there are several.
+/// Waits for the nodes to be ready and returns three clients, on different nodes if there are several.
 fn connect(nodes: &[Server]) -> Result<[Client; 3]> {
     let client = |index: usize| {
         let node = &nodes[index % nodes.len()];
@@ -48,7 +48,7 @@ fn column(rows: &Value, name: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Returns the topic's v3 path.
+/// Creates a topic and returns its v3 API path.
 pub fn create_topic(client: &Client, name: &str, partitions: u32) -> Result<String> {
     let created = client.json(
         "POST",
@@ -70,7 +70,8 @@ pub fn produce(client: &Client, topic: &str, values: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the path of an instance that reads JSON from the beginning, unless `settings` say otherwise.
+/// Creates a consumer instance and returns its path. Unless `settings` override it, the instance reads JSON from the earliest
+/// offset.
 fn instance(client: &Client, group: &str, mut settings: Value) -> Result<String> {
     for (name, value) in [("format", "json"), ("auto.offset.reset", "earliest")] {
         settings
@@ -98,7 +99,7 @@ pub fn subscriber(client: &Client, group: &str, topic: &str, settings: Value) ->
     Ok(instance)
 }
 
-/// The values of one poll.
+/// Polls once and returns the record values.
 fn poll(client: &Client, instance: &str) -> Result<Vec<Value>> {
     Ok(column(
         &client.get(&format!("{instance}/records?timeout=30000"))?.ok()?,

@@ -1,4 +1,4 @@
-//! API v3.
+//! REST proxy API v3.
 
 use anyhow::{Context, Result};
 use mainstem_tests::http::Client;

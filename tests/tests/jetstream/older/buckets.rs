@@ -1,4 +1,4 @@
-//! A bucket with its history, and objects.
+//! Writes and checks a key-value bucket with history, and an object store.
 
 use anyhow::{Context as _, Result, ensure};
 use async_nats::jetstream::{self, Context, kv, object_store};
@@ -8,7 +8,7 @@ use tokio::io::AsyncReadExt;
 
 const SETTINGS: &str = "settings";
 const HISTORY: u64 = 3;
-/// Values that the first key got, one after the other.
+/// Number of values written to the key `changed`.
 const VALUES: u64 = 5;
 const FILES: &str = "files";
 
@@ -17,7 +17,7 @@ async fn context(server: &Server) -> Result<Context> {
     Ok(jetstream::new(client))
 }
 
-/// Objects with their bytes: one chunk, several, none.
+/// Returns the names and contents of objects with one chunk, several chunks and none.
 fn objects() -> [(&'static str, String); 3] {
     let lines = |count: usize| (0..count).map(|line| format!("line {line}\n")).collect();
     [("short", lines(1)), ("long", lines(30_000)), ("empty", lines(0))]

@@ -1,4 +1,4 @@
-//! Consumers that stopped half-way.
+//! Writes and checks consumers that have consumed part of their stream.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use super::streams::must_hold_numbers;
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// How a stream keeps messages, and the stream: each has as many messages, and a consumer that took some of them.
+/// Pairs of retention policy and stream name. Each stream gets `MESSAGES` messages, and a consumer that has received `DELIVERED`
+/// of them.
 const STREAMS: [(&str, &str); 3] = [
     ("limits", "HALF"),
     ("workqueue", "WORK"),
@@ -23,7 +24,7 @@ const DELIVERED: u64 = 20;
 const ACKNOWLEDGED: [u64; 6] = [1, 2, 3, 5, 8, 13];
 const FLOOR: u64 = 3;
 
-/// Has had the first ones, which are acknowledged.
+/// Name of a push consumer that has received and acknowledged the first `DELIVERED` messages.
 const PUSHED: &str = "pushed";
 const PUSHED_TO: &str = "push.to";
 
@@ -72,7 +73,7 @@ pub async fn check(api: &mut Api) -> Result<()> {
         } else {
             must_hold_numbers(api, stream, open.clone()).await?;
         }
-        // What was delivered long ago comes once more.
+        // Unacknowledged deliveries are past their `ack_wait`, so they are redelivered.
         let wanted: BTreeMap<_, _> = open
             .map(|sequence| (sequence, if sequence <= DELIVERED { 2 } else { 1 }))
             .collect();

@@ -1,8 +1,10 @@
-//! A store that an older broker wrote (`tests/stores/`) opens whole: every message, message id, consumer, key and object.
+//! Checks that stores written by older brokers (`tests/stores/`) open with every message, message ID, consumer, key and object
+//! intact.
 //!
-//! Each file there is named after the commit that wrote it. To write one, give that commit's binary as `MAINSTEM_PREVIOUS`
-//! and a host name that may be known, since RocksDB notes it in its files:
-//! `unshare --uts sh -c 'hostname broker && cargo test --release -p mainstem-tests --test jetstream -- --ignored store_is_written'`.
+//! Each archive is named after the commit that wrote it. To write one, set `MAINSTEM_PREVIOUS` to that commit's binary, and use
+//! a neutral host name, because RocksDB records it in its files:
+//! `unshare --uts sh -c 'hostname broker && cargo test --release -p mainstem-tests --test jetstream -- --ignored
+//! store_is_written'`.
 
 mod buckets;
 mod consumers;
@@ -16,7 +18,8 @@ use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::{Launch, Signal};
 
-/// What RocksDB writes for people, with paths of the machine, and room that the broker keeps.
+/// Files excluded from the archive: RocksDB's info logs and option dumps, which contain local paths, and the broker's reserved
+/// disk space.
 const LEFT_OUT: [&str; 3] = ["LOG*", "OPTIONS*", "ballast"];
 
 fn stores() -> PathBuf {
@@ -53,7 +56,7 @@ async fn a_store_of_an_older_broker_opens_whole() -> Result<()> {
     Ok(())
 }
 
-/// Half of it is written before a clean stop, and half before a crash, so that opening it replays the log.
+/// Writes half of the data before a clean stop and half before a crash, so that opening the store replays the log.
 #[tokio::test]
 #[ignore = "writes a file that is committed"]
 async fn a_store_is_written() -> Result<()> {

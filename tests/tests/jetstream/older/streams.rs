@@ -1,4 +1,4 @@
-//! Streams of each kind.
+//! Writes and checks streams with different storage modes and limits.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
-/// Longer than any store is kept.
+/// Duplicate window that outlasts any archived store.
 const CENTURY_NS: u64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
 
 const FILE: &str = "FILE";
@@ -18,20 +18,20 @@ fn subject(sequence: u64) -> String {
     format!("{FILE}.{}", sequence % 7)
 }
 
-/// Empty ones, short ones, and one that is an entry of its own.
+/// Returns an empty or short payload. Sequence 100 is large enough to get its own log entry.
 fn payload(sequence: u64) -> String {
     let length = if sequence == 100 { 200_000 } else { sequence % 50 };
     format!("{sequence} ").repeat(length as usize)
 }
 
-/// A stream keeps the last of these on each subject.
+/// Name of a stream that keeps the last `LATEST_KEPT` messages on each of `LATEST_SUBJECTS` subjects.
 const LATEST: &str = "LATEST";
 const LATEST_SUBJECTS: u64 = 10;
 const LATEST_KEPT: u64 = 2;
-/// Takes no more than that many.
+/// Name of a stream that refuses publishes beyond `FULL_MESSAGES`.
 const FULL: &str = "FULL";
 const FULL_MESSAGES: u64 = 10;
-/// Acknowledged before its messages are synced.
+/// Name of a stream that acknowledges messages before they are fsynced.
 const ASYNC: &str = "ASYNC";
 const MEMORY: &str = "MEMORY";
 
@@ -104,7 +104,7 @@ pub async fn check(api: &mut Api) -> Result<()> {
     Ok(())
 }
 
-/// Each message of the stream is the number of its sequence, and these are there.
+/// Checks that the stream holds exactly `sequences`, and that each payload is its own sequence number.
 pub async fn must_hold_numbers(
     api: &mut Api,
     stream: &str,
@@ -120,7 +120,7 @@ pub async fn must_hold_numbers(
     Ok(())
 }
 
-/// All messages of a stream, by sequence.
+/// Reads all messages of a stream, keyed by sequence.
 async fn held(api: &mut Api, stream: &str) -> Result<BTreeMap<u64, Message>> {
     let state = api.state(stream).await?;
     let last = state["last_seq"].as_u64().context("a sequence")?;

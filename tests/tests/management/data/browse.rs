@@ -105,7 +105,7 @@ fn topics_merge_partitions_and_export() -> Result<()> {
         )?
         .ok()?;
     let mut page = waiting.response()?.ok()?;
-    // On a stalled machine, the wait ends first.
+    // On a slow machine the long poll can time out before the publish, so repeat it.
     if page["items"] == json!([]) {
         page = admin.http.get(&tail)?.ok()?;
     }

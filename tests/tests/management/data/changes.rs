@@ -170,7 +170,7 @@ fn a_crash_during_a_replay_loses_and_duplicates_nothing() -> Result<()> {
     let (mut server, admin) = start()?;
     let mut amqp = admin.work_queue("jobs")?;
     let numbers: Vec<_> = (0..40).map(|number| format!("{number:02}")).collect();
-    // Large letters make many batches.
+    // Large dead letters split the replay into many batches.
     for number in &numbers {
         amqp.publish_to(
             "",

@@ -192,7 +192,7 @@ fn any_node_serves_the_whole_cluster_and_survives_a_loss() -> Result<()> {
         .iter()
         .map(|node| User::of(node, "admin"))
         .collect::<Result<Vec<_>>>()?;
-    // With one replica, two nodes must read it from the third.
+    // With one replica, the other two nodes must read the stream remotely.
     retry(PATIENCE, || users[0].stream("a", json!({})))?;
     retry(PATIENCE, || users[0].work_queue("jobs"))?;
     let once = json!({"headers": [{"name": "Nats-Msg-Id", "value": "1"}]});

@@ -1,4 +1,4 @@
-//! Importing an export.
+//! Importing exported messages through the admin API.
 
 use anyhow::Result;
 use mainstem_tests::http::{Client, Response};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{USERS, User};
 
 impl User {
-    /// The exported messages, without the fields that an import renews.
+    /// Returns the exported messages without `time` and `position`, which an import reassigns.
     fn exported(&self, query: &str) -> Result<Vec<Value>> {
         let lines = self.fetch(&format!("messages/export?{query}"))?.text();
         let parse = |line| {
@@ -24,7 +24,7 @@ impl User {
         self.post(&format!("messages/import?{query}"), message.clone())
     }
 
-    /// Checks that `target` exports these messages after it has imported them.
+    /// Imports `messages` into `target`, and checks that exporting it returns the same messages.
     fn round_trip(&self, target: &str, messages: &[Value]) -> Result<()> {
         assert!(!messages.is_empty());
         for message in messages {
@@ -82,7 +82,7 @@ fn a_queue_regains_properties_header_types_and_routes() -> Result<()> {
     };
     assert_eq!(take("restored")?, take("saved")?);
 
-    // Earlier releases exported only the text of headers.
+    // Simulate an export without `amqp_properties`, as older releases wrote: its headers have only text values.
     saved[0]["amqp_properties"].take();
     admin.import("kind=queue&name=older", &saved[0])?.ok()?;
     properties["headers"] =
@@ -148,7 +148,7 @@ fn streams_buckets_and_retained_values_return_on_another_broker() -> Result<()> 
     }
     new.import("kind=retained", &old.exported("kind=retained")?[0])?
         .ok()?;
-    // The order of MQTT's properties has no meaning.
+    // MQTT property order is not significant, so sort before comparing.
     let value = |user: &User| {
         let mut message = user.exported("kind=retained")?.remove(0);
         message["header_block"].take();

@@ -25,7 +25,7 @@ auth:
         subscribe: {deny: [a.secret, secret, $QUEUE.secret]}
 ";
 
-/// One user's access to one node.
+/// A user's admin API client and protocol endpoint on one node.
 struct User {
     http: Client,
     endpoint: Endpoint,

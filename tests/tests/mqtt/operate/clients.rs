@@ -1,4 +1,4 @@
-//! Clients and sessions are listed, and cut.
+//! Listing and kicking clients and sessions.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
@@ -63,7 +63,7 @@ async fn monitoring_shows_who_is_there_and_who_is_away() -> Result<()> {
         (&away["client_id"], &away["state"]),
         (&"away/1".into(), &"away".into())
     );
-    // A page at a time.
+    // Pagination.
     let first = watch::json(server, "/mqttz?limit=1")?;
     let next = first["next"].as_str().context("there is more")?;
     let second = watch::json(server, &format!("/mqttz?limit=1&after={next}"))?;
@@ -137,7 +137,7 @@ async fn a_client_is_cut() -> Result<()> {
     );
     client.subscribe("a", 1).await?;
     client.disconnect().await?;
-    // Also where it is away.
+    // `--forget` also deletes the sessions of offline clients.
     let will = Publish::new("will", "said").qos(1);
     let late = Login::v5("late")
         .keeping()
@@ -148,7 +148,7 @@ async fn a_client_is_cut() -> Result<()> {
     for id in ["c", "late"] {
         printed(server, &["kick", id, "--forget"])?;
     }
-    // A session that ends has its will said.
+    // Ending a session publishes its delayed will.
     assert_eq!(watcher.take().await?.said(), "said");
     ensure!(
         !login.connect(broker.address()?).await?.session_present,
@@ -183,7 +183,7 @@ async fn users_see_their_own_account() -> Result<()> {
     let refused = complaint(server, &[&of("a")[..], &["clients", "--account", "B"]].concat())?;
     ensure!(refused.contains("system account"), "{refused}");
     complaint(server, &[&of("a")[..], &["kick", "of-b"]].concat())?;
-    // In which account is for whoever sees all to say.
+    // A system account user sees all accounts, so it must name one.
     let unclear = complaint(server, &[&of("sys")[..], &["kick", "of-b"]].concat())?;
     ensure!(unclear.contains("--account"), "{unclear}");
     clients[1].round_trip().await?;

@@ -1,4 +1,4 @@
-//! Clients of a node that dies or stops have some time to come back before their wills go out.
+//! After a node crashes or stops, its clients have a grace period to reconnect before their wills are published.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish};

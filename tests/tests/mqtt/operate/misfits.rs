@@ -1,4 +1,4 @@
-//! What is stored and does not fit a new configuration is said at the start, and does not take effect.
+//! Stored state that conflicts with a new configuration is logged at startup and has no effect.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;

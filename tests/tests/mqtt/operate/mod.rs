@@ -1,4 +1,4 @@
-//! What operators see and do: `/mqttz`, `mainstem mqtt`, `$SYS` topics, metrics, and what is said at the start.
+//! MQTT operations: `/mqttz`, `mainstem mqtt`, `$SYS` topics, metrics and startup log messages.
 
 mod clients;
 mod grace;
@@ -14,13 +14,13 @@ use mainstem_tests::binaries;
 use mainstem_tests::server::Server;
 use serde_json::Value;
 
-/// `mainstem mqtt` for a server.
+/// Builds a `mainstem mqtt` command for `server`.
 fn command(server: &Server, arguments: &[&str]) -> Result<Command> {
     command_of("mqtt", server, arguments)
 }
 
 fn command_of(name: &str, server: &Server, arguments: &[&str]) -> Result<Command> {
-    // Under another name the same binary would be `nats-server`.
+    // Resolve symbolic links: the binary acts as `nats-server` when it is invoked under that name.
     let program = std::fs::canonicalize(binaries::broker()?)?;
     let mut command = Command::new(program);
     command
@@ -34,7 +34,7 @@ fn run(server: &Server, arguments: &[&str]) -> Result<Output> {
     Ok(command(server, arguments)?.output()?)
 }
 
-/// What a command prints that succeeds.
+/// Runs a command that must succeed, and returns its stdout.
 fn printed(server: &Server, arguments: &[&str]) -> Result<String> {
     let output = run(server, arguments)?;
     let complained = String::from_utf8_lossy(&output.stderr);
@@ -42,13 +42,13 @@ fn printed(server: &Server, arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// What a command prints for scripts.
+/// Runs a command with `--json`, and parses its output.
 fn listed(server: &Server, arguments: &[&str]) -> Result<Value> {
     let text = printed(server, &[arguments, &["--json"]].concat())?;
     Ok(serde_json::from_str(&text)?)
 }
 
-/// Why a command fails.
+/// Runs a command that must fail, and returns its stderr.
 fn complaint(server: &Server, arguments: &[&str]) -> Result<String> {
     let output = run(server, arguments)?;
     ensure!(!output.status.success(), "{arguments:?} succeeds");

@@ -1,4 +1,4 @@
-//! Retained messages are listed, shown and deleted.
+//! Listing, showing and deleting retained messages.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish};
@@ -48,7 +48,7 @@ async fn retained_messages_are_looked_after() -> Result<()> {
     client.subscribe("a/#", 1).await?;
     client.publish(&Publish::new("a/x", "end").qos(1)).await?;
     assert_eq!(client.take_until("end").await?, [""; 0]);
-    // What a client deletes leaves nothing behind either.
+    // A deletion by a client leaves no tombstone in the stream either.
     client.publish(&Publish::new("b", "").qos(1).retained()).await?;
     watch::until(server, "/jsz?acc=$G&streams=true", |jsz| {
         let streams = jsz["account_details"][0]["stream_detail"].as_array();

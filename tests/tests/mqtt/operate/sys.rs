@@ -15,7 +15,7 @@ const OFTEN: &str = "mqtt: { sys_interval: 100ms }";
 
 #[tokio::test]
 async fn a_subscriber_sees_the_values_at_once_and_then_again_and_again() -> Result<()> {
-    // Nobody waits for the next interval.
+    // Values arrive on subscription, without waiting for the next interval.
     let broker = Broker::start_with("mqtt: { sys_interval: 1h }")?;
     let mut command = mosquitto("mosquitto_sub", broker.address()?)?;
     command.args(["-t", "$SYS/#", "-F", "%r %t %p", "-C", "40", "-W", "30"]);
@@ -88,7 +88,7 @@ auth:
     Ok(())
 }
 
-/// Who subscribes to everything by NATS, or by MQTT, did not ask for them.
+/// A catch-all subscription (`>` in NATS, `#` in MQTT) does not receive `$SYS` topics.
 #[tokio::test]
 async fn nobody_gets_them_who_did_not_ask() -> Result<()> {
     let broker = Broker::start_with(OFTEN)?;

@@ -1,4 +1,4 @@
-//! The packets of one client are seen, wherever it is.
+//! Tracing one client's packets, on any node.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{command, command_of};
 
-/// `mainstem mqtt trace` that is at work.
+/// A running `mainstem mqtt trace` process.
 struct Trace {
     child: Child,
     lines: Receiver<String>,
@@ -22,13 +22,13 @@ struct Trace {
 
 impl Drop for Trace {
     fn drop(&mut self) {
-        // Both fail only when the process is gone already.
+        // Both calls fail only if the process has already exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// The lines of a pipe, as they come.
+/// Forwards the lines of `pipe` to a channel as they arrive.
 fn follow(pipe: impl Read + Send + 'static) -> Receiver<String> {
     let (sender, lines) = channel(1_000);
     thread::spawn(move || {
@@ -63,7 +63,7 @@ impl Trace {
         next(&mut self.lines).await
     }
 
-    /// The next packets, each with its direction.
+    /// Returns the direction and type of the next `count` packets.
     async fn packets(&mut self, count: usize) -> Result<Vec<String>> {
         let mut packets = Vec::new();
         for _ in 0..count {
@@ -74,11 +74,11 @@ impl Trace {
         Ok(packets)
     }
 
-    /// Ctrl-C.
+    /// Sends SIGINT, like Ctrl-C, and expects a successful exit.
     async fn interrupt(mut self) -> Result<()> {
         let pid = rustix::process::Pid::from_raw(i32::try_from(self.child.id())?);
         rustix::process::kill_process(pid.context("a process has an id")?, Signal::INT)?;
-        // Its output ends with it.
+        // Stdout closes when the process exits.
         while timeout(PATIENCE, self.lines.recv()).await?.is_some() {}
         let status = self.child.wait()?;
         ensure!(status.success(), "{status}");
@@ -102,7 +102,7 @@ async fn packets_of_both_directions_are_seen() -> Result<()> {
     client.take().await?;
     client.disconnect().await?;
     let mut seen = trace.packets(13).await?;
-    // The answer and the message may come in any order.
+    // The PUBACK and the delivery may arrive in either order.
     seen[5..7].sort();
     let wanted = [
         "in CONNECT",
@@ -142,7 +142,7 @@ async fn a_client_that_is_connected_already_is_seen() -> Result<()> {
     ensure!(line.ends_with("payload 6"), "{line}");
     ensure!(trace.line().await?.contains("->> PUBACK id 1"), "no answer");
     trace.interrupt().await?;
-    // The other one goes on.
+    // The second trace keeps running.
     ensure!(silent.line().await?.contains("PUBACK"), "no answer");
     drop(client);
     ensure!(silent.line().await?.contains("closed: "), "it is not said");
@@ -153,7 +153,7 @@ async fn a_client_that_is_connected_already_is_seen() -> Result<()> {
 async fn a_trace_is_not_traced() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
-    // What is told of it is among that.
+    // `#` also matches the subject of the client's own trace events.
     client.subscribe("#", 0).await?;
     let mut trace = Trace::start(&broker.server, &["c", "--json"]).await?;
     client.publish(&Publish::new("a", "live")).await?;

@@ -1,4 +1,4 @@
-//! What was sent, acknowledged and received, and the checkers for loss, duplicates and stalls.
+//! History of sent, acknowledged and received messages, with the checkers for loss, duplicates and stalls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use mainstem_tests::protocols::{Message, Protocol};
 use crate::timeline::Lane;
 use crate::world::{Findings, Wrong};
 
-/// Writers whose messages must reach each destination once: those of `mainstem.to`, and JetStream publishes.
+/// Writers whose messages must reach each destination exactly once: Kafka (through `mainstem.to`) and JetStream.
 const EXACTLY_ONCE: [Protocol; 2] = [Protocol::Kafka, Protocol::Nats];
 
 /// A message's writer and number.
@@ -21,23 +21,23 @@ pub struct Ledger {
 #[derive(Default)]
 struct Sent {
     last: u64,
-    /// Numbers, with the times of their acknowledgements.
+    /// Number and acknowledgement time (ms) of each acknowledged message.
     acknowledged: Vec<(u64, u64)>,
     is_stopped: bool,
 }
 
 #[derive(Default)]
 pub struct Received {
-    /// When each message first arrived.
+    /// Time of each message's first arrival, in ms.
     arrivals: BTreeMap<Id, u64>,
     on_this_connection: BTreeSet<Id>,
     duplicates: Vec<Id>,
     unknown: Vec<String>,
-    /// Why the reader is not connected.
+    /// The error that disconnected the reader; `None` while it is connected.
     error: Option<String>,
 }
 
-/// How far each writer had come at one moment.
+/// Snapshot of each writer's last sent number.
 pub struct Mark {
     at_ms: u64,
     last: Vec<Id>,
@@ -62,7 +62,7 @@ impl Received {
         }
     }
 
-    /// What was received before may be delivered again.
+    /// Starts a new connection, on which earlier messages may be redelivered.
     pub fn reconnect(&mut self) {
         self.on_this_connection.clear();
     }
@@ -120,7 +120,7 @@ impl Ledger {
         self.writers.values().all(|sent| sent.is_stopped)
     }
 
-    /// The reader is connected, whether or not it got a message.
+    /// Records a successful poll, which shows that the reader is connected even if no message arrived.
     pub fn polled(&mut self, reader: Protocol, message: Option<&Message>, now_ms: u64) {
         let received = self.readers.entry(reader).or_default();
         received.error = None;
@@ -142,7 +142,7 @@ impl Ledger {
             .sum()
     }
 
-    /// Newest first, with the times of their acknowledgements.
+    /// Returns the acknowledged messages of `writer` that `received` lacks, newest first, as number and acknowledgement time.
     fn missing(&self, writer: Protocol, received: &Received) -> impl Iterator<Item = (u64, u64)> {
         let acknowledged = self.writers[&writer].acknowledged.iter().rev().copied();
         acknowledged.filter(move |(number, _)| !received.arrivals.contains_key(&(writer, *number)))
@@ -180,7 +180,8 @@ impl Ledger {
         }
     }
 
-    /// The writers with no acknowledgement since the mark, and the readers with nothing new from one of the other writers.
+    /// Returns a finding for each writer with no acknowledgement since the mark, and for each reader with no new message from a
+    /// writer that has one.
     pub fn without_progress(&self, Mark { at_ms, last }: &Mark) -> Vec<(Wrong, String)> {
         let (working, stuck): (Vec<Id>, Vec<Id>) = last.iter().partition(|(writer, last)| {
             self.writers[writer]

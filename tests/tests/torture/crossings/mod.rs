@@ -1,7 +1,8 @@
-//! Every durable writer-reader pair: one writer per protocol publishes to subjects that all readers subscribe to.
+//! Cross-protocol workload for every durable writer-reader pair: one writer per protocol publishes to subjects that all readers
+//! subscribe to.
 //!
-//! Each protocol has two durable destinations. One is read throughout, and must make progress after every fault. The other is read
-//! once at the end, over one connection, where a duplicate can be told from a redelivery. Writers never resend.
+//! Each protocol has two durable destinations. One is read throughout, and must make progress after every fault. The other is
+//! read once at the end, over one connection, so that duplicates can be distinguished from redeliveries. Writers never resend.
 
 mod ledger;
 
@@ -20,11 +21,11 @@ use crate::world::{World, Wrong};
 
 const NAMESPACE: &str = "crossing";
 const FILTER: &str = "crossing.>";
-/// Between a writer's messages, and between connection attempts.
+/// Delay between a writer's messages, and between connection attempts.
 const INTERVAL: Duration = Duration::from_millis(100);
 const POLL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a reader may go without its messages in a healthy cluster.
+/// Maximum time that a reader may wait for its messages in a healthy cluster.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub struct Crossings {
@@ -128,7 +129,7 @@ impl Shared {
         self.ledger.lock()
     }
 
-    /// Moves to the next node after each error.
+    /// Runs `work` until it succeeds, moving to the next node after each error.
     fn roam(&self, first: usize, mut work: impl FnMut(&Endpoint) -> Result<()>) {
         for node in self.nodes.iter().cycle().skip(first) {
             if work(node).is_ok() {
@@ -156,7 +157,7 @@ impl Shared {
         self.ledger().stop(protocol);
     }
 
-    /// Reconnects only after an error, never because of silence.
+    /// Reads the online destination. Reconnects only after an error, never because it is idle.
     fn read(&self, protocol: Protocol) {
         let name = format!("{protocol}-online");
         let mut stopped = None;
@@ -181,7 +182,7 @@ impl Shared {
                     Ok(message) => self
                         .ledger()
                         .polled(protocol, message.as_ref(), self.world.now_ms()),
-                    // This client keeps its offset and reconnects by itself.
+                    // The Kafka client keeps its offset and reconnects by itself.
                     Err(_) if protocol == Protocol::Kafka => pause(INTERVAL),
                     Err(error) => return Err(error),
                 }

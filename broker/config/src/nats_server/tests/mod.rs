@@ -34,7 +34,7 @@ fn options(config: &str, flags: &[&str]) -> Options {
     run(config, flags).unwrap_or_else(|failure| panic!("{config:?}: {}", failure.message))
 }
 
-/// What is wrong with a file, without the program's name and without the folder.
+/// Returns the error for an invalid file, without the program name and the file's directory.
 #[track_caller]
 fn refusal(config: &str) -> String {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Directives and flags, and the options they become.
+//! Tests of the options that directives and flags produce.
 
 use mainstem_core::config::{
     AuthConfig, Credential, Permissions, ResponsePermission, SubjectPermission, UserConfig,
@@ -324,7 +324,7 @@ fn users_of_the_system_account_alone_do_not_lock_out_the_others() {
     assert_eq!(two.no_auth_user, None);
 }
 
-/// A certificate and its key.
+/// Writes a certificate and its key, and returns their paths.
 fn certificate(folder: &std::path::Path) -> (String, String) {
     let [cert, key, _] = samples::write(folder).map(|path| path.display().to_string());
     (cert, key)
@@ -411,7 +411,7 @@ fn websocket_listens_with_or_without_tls() {
         ),
         (2_000, Some("u"))
     );
-    // The start warns of it, once the listener is there.
+    // The warning about missing TLS is logged later, when the listener starts.
     assert!(plain.warnings.is_empty());
     let folder = tempfile::tempdir().unwrap();
     let (cert, key) = certificate(folder.path());

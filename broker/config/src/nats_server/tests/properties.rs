@@ -5,7 +5,7 @@ use super::super::draft::Draft;
 use super::super::reading::Report;
 use super::super::{directives, resolve};
 
-/// Keys of all blocks: a key in the wrong place is as good a test as one in the right place.
+/// Keys of all blocks, used at random: a key in the wrong block is as useful a test as a valid one.
 const KEYS: &[&str] = &[
     "listen",
     "port",
@@ -124,7 +124,7 @@ fn value() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// Any file ends in options or in complaints.
+    /// Every file yields either options or errors.
     #[test]
     fn nothing_in_a_file_ends_the_process(
         entries in prop::collection::vec((prop::sample::select(KEYS), value()), 0..6),

@@ -1,4 +1,5 @@
-//! Ends of nats-server 2.14.5, recorded: `-t` with good and bad files, and starts that fail.
+//! Compares exit codes and output with those recorded from nats-server 2.14.5: `-t` with valid and invalid files, and failing
+//! starts.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -31,7 +32,7 @@ fn end_of(case: &Case, folder: &Path) -> End {
     let prefix = format!("{}/", folder.display());
     let args: Vec<&str> = case.args.iter().map(String::as_str).collect();
     let command = match &case.config {
-        // The recordings name the file without a folder, also where the file names itself.
+        // The recordings use the bare file name, even where the file refers to itself.
         Some(config) => parse_config(
             folder,
             &config.replace("c.conf", &format!("{prefix}c.conf")),

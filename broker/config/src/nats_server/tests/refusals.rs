@@ -1,4 +1,4 @@
-//! What nats-server would do and this does not: refused where it would leave a door open, else warned about.
+//! Unsupported nats-server features: refused if ignoring them would be unsafe, and otherwise warned about.
 
 use super::super::{Command, parse};
 use super::{options, parse_config, refusal, run};
@@ -176,7 +176,7 @@ fn an_empty_secret_ends_the_start() {
 fn an_empty_secret_is_taken_beside_another_and_for_a_guest() {
     let both = options("authorization { token: '', user: a, pass: b }", &[]);
     assert_eq!(both.auth.users.len(), 1);
-    // As the tests of nats.go have it.
+    // The nats.go tests use such a configuration.
     let guest = options(
         "no_auth_user: guest, accounts { A { users: [{user: guest, password: ''}] } }",
         &[],
@@ -204,7 +204,7 @@ fn no_setting_lets_everyone_in_by_mistake() {
             "{failure:?}"
         );
     }
-    // As there, but not without a word.
+    // Accepted as in nats-server, but with a warning.
     let padded = options("authorization { token: \"s3cret \" }", &[]);
     assert!(
         padded.warnings[0].starts_with("the token begins or ends with"),
@@ -215,7 +215,7 @@ fn no_setting_lets_everyone_in_by_mistake() {
         nobody.warnings[0].contains("authorization defines no users: authentication is disabled"),
         "{nobody:?}"
     );
-    // A variable that is called like a key.
+    // A variable whose name is also a key.
     let users = "authorization { PASS: x, users: [ {user: a, pass: $PASS} ] }";
     assert_eq!(options(users, &[]).auth.users.len(), 1);
 }

@@ -1,4 +1,4 @@
-//! Passwords and tokens as they are stored, and whether one that is shown is the same.
+//! Stored passwords and tokens, and the verification of presented ones.
 
 mod imported;
 
@@ -11,9 +11,9 @@ use subtle::ConstantTimeEq as _;
 use self::imported::ImportedHash;
 use super::scram::{MAX_ITERATIONS, NoVerifier, Verifier, keyed_hash};
 
-/// bcrypt looks at no more.
+/// bcrypt ignores input beyond this length.
 const BCRYPT_BYTES: usize = 72;
-/// Longer ones are no passwords: what waits for a check is kept in memory.
+/// Longer passwords are refused, because queued checks hold them in memory.
 pub const MAX_PASSWORD_BYTES: usize = 1_024;
 
 const SCRAM_PREFIX: &str = "SCRAM-SHA-";
@@ -28,7 +28,7 @@ pub(super) fn supports_scram(stored: &str) -> bool {
     !stored.is_empty() && (!is_hashed(stored) || stored.parse::<Verifier>().is_ok())
 }
 
-/// Why a stored password is the one of nobody.
+/// The reason why a stored hash can match no password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadHash {
     #[error("malformed bcrypt hash")]
@@ -54,10 +54,10 @@ pub enum BadHash {
     Unsupported,
 }
 
-/// Looks whether a stored password that looks like a hash is one, whole.
+/// Validates a stored password that looks like a hash.
 ///
 /// # Errors
-/// It is not: nobody could log in with it.
+/// The hash is malformed or unsupported, so no login could succeed.
 pub fn check_stored(stored: &str) -> Result<(), BadHash> {
     if is_bcrypt(stored) {
         let hash: Result<bcrypt::HashParts, _> = stored.parse();
@@ -75,13 +75,13 @@ fn is_bcrypt(stored: &str) -> bool {
         .any(|prefix| stored.starts_with(prefix))
 }
 
-/// The time does not tell how many bytes were right (their number it may tell).
+/// Constant-time comparison. It may reveal the length, but not which bytes match.
 pub(super) fn is_equal(stored: &str, shown: &str) -> bool {
     stored.as_bytes().ct_eq(shown.as_bytes()).into()
 }
 
-/// The password that was last found to be the one of a hash, as a keyed hash: whoever shows it again waits for no slow one.
-/// It is in memory only, and as good as the stored hash that it belongs to.
+/// Caches a keyed hash of the password that matched a stored hash, so that later logins skip the slow check. It is held only in
+/// memory, and is valid as long as the stored hash is unchanged.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known(Arc<OnceLock<Tag>>);
 
@@ -101,7 +101,8 @@ impl Known {
     }
 }
 
-/// A password that has to be compared with a hash. Slow: for the [`HashPool`](super::HashPool), never for a worker.
+/// A pending comparison of a password with a hash. It is slow, so run it on the [`HashPool`](super::HashPool), never on a
+/// worker.
 #[derive(Debug)]
 pub struct HashCheck {
     stored: String,
@@ -110,7 +111,7 @@ pub struct HashCheck {
 }
 
 impl HashCheck {
-    /// `None`: no password is so long.
+    /// Returns `None` if the password is too long.
     pub(super) fn new(stored: &str, shown: &str, known: &Known) -> Option<Self> {
         let mut ends = shown.char_indices().map(|(at, _)| at);
         let end = match is_bcrypt(stored) {
@@ -126,7 +127,7 @@ impl HashCheck {
     }
 
     pub fn is_right(&self) -> bool {
-        // The same client may have asked before, and left.
+        // An earlier check may have verified the same password while this one was queued.
         if self.known.is(&self.shown) {
             return true;
         }
@@ -136,7 +137,7 @@ impl HashCheck {
             Err(_) => matches!(ImportedHash::parse(&self.stored), Ok(Some(hash)) if hash.verify(&self.shown)),
         };
         if is_right {
-            // Another spelling of it may be known already, which is as good.
+            // The cache may already hold an equivalent form of the password, which is fine.
             let _ = self.known.0.set(tag(&self.shown));
         }
         is_right

@@ -1,5 +1,5 @@
-//! SCRAM (RFC 5802, RFC 7677): what is stored of a password, and the exchange that proves it. Bytes in, bytes out: whichever
-//! protocol carries them.
+//! SCRAM (RFC 5802, RFC 7677): stored verifiers and the authentication exchange. It does no I/O, and is independent of the
+//! carrying protocol.
 
 mod exchange;
 
@@ -16,9 +16,9 @@ use subtle::ConstantTimeEq as _;
 
 pub use exchange::{Exchange, Opening, ScramError};
 
-/// Rounds of a password that is stored as text, and of new ones: the fewest that RFC 7677 allows.
+/// Iterations for plaintext passwords and new verifiers: the minimum that RFC 7677 allows.
 pub const MIN_ITERATIONS: u32 = 4_096;
-/// More would keep a thread for seconds.
+/// More iterations would occupy a thread for seconds.
 pub const MAX_ITERATIONS: u32 = 10_000_000;
 
 const MAX_SALT_BYTES: usize = 1_024;
@@ -30,9 +30,9 @@ pub enum Mechanism {
     Sha512,
 }
 
-/// What is stored of a password: it checks who knows it, and nobody can log in with it.
+/// The stored form of a password. It can verify a proof, but is not enough to log in.
 ///
-/// As text it is what PostgreSQL has: `SCRAM-SHA-256$4096:salt$StoredKey:ServerKey`, all but the number in base64.
+/// The text form is PostgreSQL's: `SCRAM-SHA-256$4096:salt$StoredKey:ServerKey`, with the salt and keys in base64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verifier {
     pub mechanism: Mechanism,
@@ -42,7 +42,7 @@ pub struct Verifier {
     server_key: Vec<u8>,
 }
 
-/// A text that is no [`Verifier`].
+/// The text is not a valid [`Verifier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not of the form SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey")]
 pub struct NoVerifier;
@@ -50,7 +50,7 @@ pub struct NoVerifier;
 impl Mechanism {
     pub const ALL: [Self; 2] = [Self::Sha256, Self::Sha512];
 
-    /// As protocols and stored passwords name it.
+    /// Returns the mechanism's SASL name, which also prefixes stored verifiers.
     pub fn name(self) -> &'static str {
         match self {
             Self::Sha256 => "SCRAM-SHA-256",
@@ -69,7 +69,7 @@ impl Mechanism {
         }
     }
 
-    /// Of a key that is a hash of this mechanism.
+    /// `key` must be no longer than the hash function's block, as its digests are.
     fn hmac(self, key: &[u8], bytes: &[u8]) -> Vec<u8> {
         match self {
             Self::Sha256 => keyed_hash::<Hmac<Sha256>>(key, bytes),
@@ -77,9 +77,9 @@ impl Mechanism {
         }
     }
 
-    /// `Hi` of RFC 5802: the slow part.
+    /// Computes `Hi` of RFC 5802, which is the slow step.
     fn stretch(self, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
-        // What may not stand in a prepared text is taken as it is, as PostgreSQL does.
+        // A password that SASLprep rejects is used unchanged, as in PostgreSQL.
         let prepared = stringprep::saslprep(password).unwrap_or(password.into());
         let mut out = self.hash(b"");
         match self {
@@ -99,7 +99,7 @@ pub(super) fn keyed_hash<M: Mac + KeyInit>(key: &[u8], bytes: &[u8]) -> Vec<u8> 
 }
 
 impl Verifier {
-    /// Works out what is stored of a password. Takes a millisecond for [`MIN_ITERATIONS`].
+    /// Derives the verifier of a password. Takes about a millisecond with [`MIN_ITERATIONS`].
     pub fn derive(mechanism: Mechanism, password: &str, salt: Vec<u8>, iterations: u32) -> Self {
         let salted = mechanism.stretch(password, &salt, iterations);
         let client_key = mechanism.hmac(&salted, b"Client Key");
@@ -112,7 +112,7 @@ impl Verifier {
         }
     }
 
-    /// Whether it is of this password. As slow as [`Verifier::derive`].
+    /// Whether this verifier was derived from `password`. As slow as [`Verifier::derive`].
     pub fn is_of(&self, password: &str) -> bool {
         let shown = Self::derive(self.mechanism, password, self.salt.clone(), self.iterations);
         shown.stored_key.ct_eq(&self.stored_key).into()
@@ -167,7 +167,7 @@ impl FromStr for Verifier {
 mod tests {
     use super::*;
 
-    /// Of `pencil` with the salt of RFC 7677's example, as Python's hashlib works it out.
+    /// The verifier of `pencil` with the salt of RFC 7677's example, computed with Python's hashlib.
     const PENCIL: &str = "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$\
                           WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=";
 
@@ -186,10 +186,10 @@ mod tests {
 
     #[test]
     fn passwords_are_prepared() {
-        // RFC 4013: a soft hyphen is nothing, and a Roman nine is the letters I and X.
+        // RFC 4013: a soft hyphen maps to nothing, and the Roman numeral nine to the letters I and X.
         let verifier = Verifier::derive(Mechanism::Sha512, "I\u{ad}X", b"salt".to_vec(), 1);
         assert!(verifier.is_of("IX") && verifier.is_of("\u{2168}"));
-        // A bell may not stand in one: it counts all the same.
+        // SASLprep prohibits the bell character, so this password is used unchanged.
         let verifier = Verifier::derive(Mechanism::Sha512, "\u{7}", b"salt".to_vec(), 1);
         assert!(verifier.is_of("\u{7}") && !verifier.is_of(""));
     }

@@ -1,4 +1,4 @@
-//! A message on its way over the bridge.
+//! A message in transit through the bridge.
 
 use std::time::Instant;
 
@@ -9,13 +9,14 @@ use rumqttc::v5::mqttbytes::QoS;
 use crate::wire::Publish;
 
 pub(crate) struct Item {
-    /// As the receiver gets it.
+    /// The message as the receiver will get it.
     pub(crate) message: Publish,
     pub(crate) source_topic: Bytes,
-    /// Decides which acknowledgement the sender expects. The bridge's own messages have QoS 0 here, and no packet ID yet.
+    /// The QoS at which the message arrived, which decides the acknowledgement that its sender expects. Messages that the bridge
+    /// generates have QoS 0 here, and no packet ID yet.
     pub(super) source_qos: QoS,
     received: Instant,
-    /// Its position in the flow.
+    /// Sequence number within the flow.
     pub(super) number: u64,
     pub(super) refusals: u32,
 }
@@ -32,7 +33,8 @@ impl Item {
         }
     }
 
-    /// A retained value that the bridge sets by itself. It goes at QoS 1, so that a refusal is noticed.
+    /// Creates a retained message that the bridge sends on its own to repair a value. It uses QoS 1, so that a refusal is
+    /// noticed.
     pub(crate) fn repair(message: Publish, topic: String) -> Self {
         let mut item = Self::new(message, Instant::now());
         (item.message.topic, item.message.qos, item.message.retain) = (topic.into(), QoS::AtLeastOnce, true);

@@ -1,5 +1,5 @@
-//! One direction of a bridge. A message keeps its packet ID, and its sender is acknowledged only after its receiver has acknowledged
-//! it, so the two brokers' sessions hold everything that a broken connection leaves open. No I/O.
+//! One direction of a bridge. A message keeps its packet ID, and is acknowledged to its sender only after its receiver has
+//! acknowledged it. The two brokers' sessions therefore hold everything that is in flight when a connection breaks. No I/O.
 
 mod item;
 pub(crate) mod suspects;
@@ -20,12 +20,12 @@ use crate::pen::Pen;
 use crate::status::Counts;
 use crate::wire::{Ack, Limits, Step, code_name};
 
-/// Bounds of the queue: an MQTT 3.1.1 sender cannot be told how much it may send.
+/// Limits of the queue, which is needed because MQTT 3.1.1 has no flow control.
 const MAX_WAITING: usize = 1_000;
 const MAX_WAITING_BYTES: usize = 128 << 20;
-/// With more unwritten bytes, QoS 0 messages are dropped.
+/// QoS 0 messages are dropped while the receiver's write buffer exceeds this.
 pub(crate) const MAX_UNSENT_BYTES: usize = 4 << 20;
-/// Doubles with each refusal, up to 16 times this.
+/// Initial retry delay of a refused message. It doubles with each refusal, up to 16 times this.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Retries of a message that the peer refuses without a specific reason.
 const MAX_RETRIES: u32 = 2;
@@ -38,13 +38,15 @@ pub(crate) struct Flow {
     unanswered: VecDeque<Item>,
     /// QoS 2 messages between PUBREC and PUBCOMP, with the topics of retained ones.
     open: HashMap<u16, Option<Bytes>>,
-    /// Undeliverable messages with their reasons, to be set aside and then [acknowledged](Self::acknowledge).
+    /// Undeliverable messages with their reasons, to be stored as such and then [acknowledged](Self::acknowledge).
     pub(crate) rejected: Vec<(Item, String)>,
-    /// If only the receiver has kept its session: the IDs used since. It may remember any other for an earlier message.
+    /// Set if only the receiver kept its session: the QoS 2 packet IDs used since then. The receiver may still associate any
+    /// other ID with an earlier message.
     reused: Option<HashSet<u16>>,
-    /// IDs that the receiver remembers from earlier connections. A sender that resumed an older session reuses them, without DUP.
+    /// Packet IDs that the receiver remembers from earlier connections. A sender that resumed an older session reuses them,
+    /// without DUP.
     pub(crate) leftover_ids: HashSet<u16>,
-    /// IDs that were released for either reason, without the sender.
+    /// Stale IDs that the bridge released itself (see the two fields above). Their PUBCOMP is not forwarded to the sender.
     cleared: HashSet<u16>,
     pub(crate) is_paused: bool,
     /// The receiver is full, and gets one message at a time until it accepts one.
@@ -58,7 +60,7 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    /// `begins_anew`: the sender has no session from before, and the receiver has.
+    /// `sender_lost_session`: the sender has a new session, while the receiver resumed its own.
     pub(crate) fn new(
         receiver: &'static str,
         mut limits: Limits,
@@ -102,7 +104,7 @@ impl Flow {
         self.unfinished().all(|item| item.number > number)
     }
 
-    /// How much of the sender's window is in use.
+    /// Returns the number of messages that occupy the sender's window.
     pub(crate) fn outstanding(&self) -> usize {
         self.open.len()
             + self
@@ -111,7 +113,7 @@ impl Flow {
                 .count()
     }
 
-    /// Takes a message `from` the sender. Returns false if it has QoS 0 and was dropped.
+    /// Accepts a message from the sender. Returns false if it has QoS 0 and was dropped.
     pub(crate) fn publish(&mut self, mut item: Item, from: &mut Pen, to: &mut Pen) -> bool {
         let message = &mut item.message;
         // Some MQTT 3.1.1 brokers retransmit on a live connection.
@@ -130,7 +132,7 @@ impl Flow {
             return true;
         }
         if message.qos == QoS::AtMostOnce {
-            // It bypasses the queue, unless an older retained value would then replace it.
+            // QoS 0 bypasses the queue, unless an older retained value would then overwrite it.
             let topic = &message.topic;
             let must_wait = message.retain
                 && (self.is_unreleased(topic) || self.waiting.iter().any(|other| other.retains(topic)));
@@ -160,7 +162,8 @@ impl Flow {
         self.waiting.insert(at, item);
     }
 
-    /// Lets the sender forget a message. Its PUBREL goes to the receiver in any case, which may know the ID from an earlier connection.
+    /// Acknowledges a message to its sender. The sender's PUBREL is forwarded in any case, since the receiver may know the ID
+    /// from an earlier connection.
     pub(crate) fn acknowledge(&mut self, item: &Item, from: &mut Pen) {
         let message = &item.message;
         match item.source_qos {
@@ -174,13 +177,15 @@ impl Flow {
         }
     }
 
-    /// The open messages, if they hold up others. This broker does not need that, and waiting for the peer's PUBRELs would deadlock:
-    /// after a reconnect, Mosquitto sends its whole backlog ahead of them, which is more than the bridge reads.
+    /// Returns the unreleased QoS 2 messages if they hold up later ones, which applies only towards the peer. The local broker
+    /// does not need this, and waiting for the peer's PUBRELs would deadlock: after a reconnect, Mosquitto sends its whole
+    /// backlog ahead of them, which is more than the bridge reads.
     fn blocking(&self) -> Option<&HashMap<u16, Option<Bytes>>> {
         (self.receiver == PEER).then_some(&self.open)
     }
 
-    /// Many brokers apply a QoS 2 message only when it is released, which a lower QoS would overtake.
+    /// Whether a retained QoS 2 message on `topic` awaits its release. Many brokers apply it only then, so a message with a
+    /// lower QoS would overtake it.
     fn is_unreleased(&self, topic: &Bytes) -> bool {
         self.blocking()
             .into_iter()
@@ -197,7 +202,7 @@ impl Flow {
         self.unanswered.iter().any(|item| item.message.pkid == id)
     }
 
-    /// Sends what waits, as far as the receiver takes it.
+    /// Sends queued messages while the receiver's window and write buffer allow.
     pub(crate) fn pump(&mut self, from: &mut Pen, to: &mut Pen) {
         while !self.is_paused
             && self.retry_at.is_none()
@@ -243,7 +248,7 @@ impl Flow {
             return self.acknowledge(&item, from);
         };
         packet.retain &= self.limits.retain && verdict != Verdict::SendAloneUnretained;
-        // This broker then stores it only in the destinations that refused it.
+        // With DUP, the local broker stores the retry only in the destinations that refused it.
         packet.dup |= item.refusals > 0 && self.receiver != PEER && packet.qos == QoS::AtLeastOnce;
         let id = packet.pkid;
         if packet.qos == QoS::ExactlyOnce
@@ -266,7 +271,7 @@ impl Flow {
         to.publish(packet);
     }
 
-    /// The receiver's PUBACK, PUBREC or PUBCOMP.
+    /// Handles the receiver's PUBACK, PUBREC or PUBCOMP.
     pub(crate) fn answer(&mut self, Ack { step, id, code }: Ack, from: &mut Pen, to: &mut Pen) {
         if step == Step::Comp {
             if !self.cleared.remove(&id) && self.open.remove(&id).is_some() {
@@ -282,7 +287,8 @@ impl Flow {
     }
 
     fn settle(&mut self, mut item: Item, code: u8, from: &mut Pen) {
-        // Unavailable, busy, or over a window, rate or quota; then the unspecific errors.
+        // Always retry if the receiver is unavailable, busy, or over a window, rate or quota. Retry the peer's unspecific errors
+        // a few times.
         if matches!(code, 0x88 | 0x89 | 0x93 | 0x96 | 0x97)
             || (matches!(code, 0x80 | 0x83 | 0x91) && self.receiver == PEER && item.refusals < MAX_RETRIES)
         {
@@ -309,7 +315,7 @@ impl Flow {
         self.acknowledge(&item, from);
     }
 
-    /// The sender's PUBREL.
+    /// Handles the sender's PUBREL.
     pub(crate) fn release(&mut self, id: u16, from: &mut Pen, to: &mut Pen) {
         if self.limits.qos == QoS::ExactlyOnce {
             self.open.entry(id).or_default();
@@ -320,7 +326,7 @@ impl Flow {
         }
     }
 
-    /// The receiver closed the connection. Returns whether a message is the likely cause.
+    /// Scores the in-flight messages after the receiver closed the connection. Returns whether one of them is the likely cause.
     pub(crate) fn blame(&mut self) -> bool {
         let unanswered: Vec<_> = self.unanswered.iter().map(|item| &item.message).collect();
         let unsent = self.waiting.iter().map(|item| &item.message);

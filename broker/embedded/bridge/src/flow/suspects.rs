@@ -1,7 +1,9 @@
-//! Finding the message that makes a broker close the connection, which is the only refusal that MQTT 3.1.1 has.
+//! Identifies a poison message: one that makes a broker close the connection, which is the only way to refuse a message in MQTT
+//! 3.1.1.
 //!
-//! Each close scores against the unanswered messages. Those that score repeatedly are sent alone, and only one that was alone can
-//! be convicted. A late close scores little, because a failing network or a full broker looks like that.
+//! Each close adds to the score of the in-flight messages. Messages that score repeatedly are sent alone, and only a message
+//! that was sent alone can be declared poison. A late close scores little, because a failing network or a full broker looks the
+//! same.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,17 +15,17 @@ use crate::wire::{Publish, digest};
 const PROMPT: Duration = Duration::from_millis(900);
 const PROMPT_SCORE: u8 = 4;
 const ISOLATED: u8 = 2 * PROMPT_SCORE;
-/// The initial score of a message that resembles the last one convicted.
+/// The initial score of a message that resembles the last poison message.
 const SIMILAR: u8 = 3 * PROMPT_SCORE;
 const CONVICTED: u8 = 5 * PROMPT_SCORE;
-/// How long a conclusion about the peer holds before it is tested again.
+/// How long a conclusion about the peer is trusted before it is tested again.
 pub(crate) const RETEST: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Send,
     SendAlone,
-    /// The last attempt: the receiver may have no retained messages.
+    /// The last attempt, without the retain flag: the receiver may not support retained messages.
     SendAloneUnretained,
     SetAside,
 }
@@ -70,7 +72,7 @@ impl Suspects {
         }
     }
 
-    /// The receiver answered a message. Returns whether that took removing its retain flag.
+    /// Clears a message that the receiver has acknowledged. Returns whether it was accepted only without its retain flag.
     pub(crate) fn acquit(&mut self, message: &Publish) -> bool {
         let was_unretained = self.verdict(message) == Verdict::SendAloneUnretained;
         if was_unretained {
@@ -94,7 +96,8 @@ impl Suspects {
         self.bad_size = Some(message.payload.len());
     }
 
-    /// The receiver closed the connection, `after` this long since the last publish. Returns whether that was prompt.
+    /// Scores the in-flight messages after the receiver closed the connection, `after` this long since the last publish. Returns
+    /// whether the close was prompt.
     pub(crate) fn blame<'a>(
         &mut self,
         unanswered: &[&Publish],

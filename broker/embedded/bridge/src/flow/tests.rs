@@ -36,7 +36,7 @@ impl Both {
         self.flow.answer(step.of(id), &mut self.from, &mut self.to);
     }
 
-    /// What the sender and the receiver were sent since the last time.
+    /// Drains and describes the packets written to the sender and to the receiver.
     fn said(&mut self) -> (Vec<String>, Vec<String>) {
         (said(&mut self.from.out), said(&mut self.to.out))
     }

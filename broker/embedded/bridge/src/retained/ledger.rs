@@ -1,4 +1,4 @@
-//! What the bridge knows about the peer's retained values, by local topic. No I/O.
+//! Tracks what the bridge knows about the peer's retained values, by local topic. No I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -11,15 +11,15 @@ use crate::flow::suspects::RETEST;
 use crate::topics::Way;
 use crate::wire::{Publish, digest};
 
-/// Further topics are forwarded, but not reconciled.
+/// Maximum number of tracked topics. Further topics are forwarded, but not reconciled.
 pub(super) const MAX_TOPICS: usize = 1_000_000;
 /// The digest of an empty payload, which is a deletion.
 pub(super) const ABSENT: u64 = 0;
-/// The digest of no payload: the receiver has one of several values.
+/// A digest that matches no payload, used when the receiver may have any of several values.
 const AMBIGUOUS: u64 = u64::MAX;
-/// A value is stored before its message is routed. A repair waits this long for that message, which it would duplicate.
+/// A value is stored before its message is routed. A repair waits this long for that message, so as not to duplicate it.
 const ROUTING_DELAY: Duration = Duration::from_secs(1);
-/// The same at QoS 2, where it covers a failover between the two steps.
+/// The routing delay at QoS 2, long enough to cover a failover between storing and routing.
 const QOS_2_ROUTING_DELAY: Duration = Duration::from_secs(15);
 
 /// A local retained value; the default if there is none.
@@ -28,7 +28,7 @@ pub(super) struct Local {
     pub(super) digest: u64,
     pub(super) seq: u64,
     pub(super) is_from_peer: bool,
-    /// Its message leaves at QoS 2.
+    /// Whether its message is forwarded at QoS 2.
     pub(super) is_exactly_once: bool,
 }
 
@@ -41,19 +41,19 @@ pub(super) enum Progress {
     Unknown,
 }
 
-/// The last value that passed since the topic's checkpoint.
+/// The last value forwarded on a topic since its checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Change {
     pub(super) way: Way,
     pub(super) digest: u64,
     pub(super) progress: Progress,
-    /// It came through a session's queue, so it is acknowledged, but a newer value may have overtaken it.
+    /// The value came through a session's queue, so it is acknowledged, but a newer value may have overtaken it.
     was_queued: bool,
     /// A resent QoS 2 message, which its receiver does not apply a second time.
     pub(super) may_be_ignored: bool,
-    /// What [`Change::at_peer`] was before this change.
+    /// The result of [`Change::at_peer`] before this change.
     earlier: Option<u64>,
-    /// The sequence of the local value whose repair is deferred, and since when.
+    /// The sequence of the local value whose repair is deferred, and the start of the deferral.
     deferred: Option<(u64, Instant)>,
     round: u64,
 }
@@ -67,7 +67,7 @@ impl Change {
     }
 }
 
-/// What a checkpoint has to do about a topic.
+/// The action that a checkpoint must take for a topic.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Push,
@@ -83,16 +83,17 @@ pub(crate) struct Ledger {
     pub(crate) is_peer_reset: bool,
     /// The peer has been seen to put the subscription identifier on retained messages.
     pub(crate) peer_marks: bool,
-    /// The snapshot connection is turned off, so a value is taken to exist without proof.
+    /// The snapshot connection is disabled, so a stored value is assumed to exist without proof.
     pub(super) assumes_stored: bool,
-    /// Unchanged values that were forwarded because they may have been live messages.
+    /// Number of unchanged values that were forwarded because they may have been live messages.
     pub(super) unproven: usize,
     pub(super) changes: HashMap<String, Change>,
-    /// Rows to store before their topics' first values leave, or a crash could hide that the peer has them.
+    /// Topics whose rows must be stored before their first values are sent, or a crash could hide that the peer has them.
     pub(super) new_topics: Vec<String>,
-    /// Values passed both ways at about the same time, so the brokers may have swapped them. True if one was an outbound deletion.
+    /// Topics forwarded in both directions at about the same time, so the brokers may have swapped values. True if the outbound
+    /// one was a deletion.
     pub(super) contested: HashMap<String, bool>,
-    /// Values that are not repaired for now, since each attempt may cost the connection.
+    /// Values that the peer refused. They are not repaired for a while, since each attempt may cost the connection.
     pub(super) refusals: HashMap<String, (u64, Instant)>,
     pub(super) snapshot: Option<Snapshot>,
     /// Two-way values whose stored copies an interrupted SUBSCRIBE may have left in the peer's queue.
@@ -134,7 +135,7 @@ impl Ledger {
         }
     }
 
-    /// A retained message is being forwarded.
+    /// Records that a retained message is being forwarded.
     pub(crate) fn passed(&mut self, way: Way, topic: &str, message: &Publish) {
         let digest = digest(&message.payload);
         if let Some(change) = self.changes.get(topic)
@@ -145,7 +146,7 @@ impl Ledger {
             self.contested.insert(topic.to_owned(), outbound == ABSENT);
         }
         let is_resent = message.dup && message.qos == QoS::ExactlyOnce;
-        // An older QoS 1 value that was resent ahead of it is applied again.
+        // An older QoS 1 value that was resent ahead of this one is applied again, so the peer may end up with either.
         let is_ambiguous = is_resent
             && way == Way::Out
             && self.changes.get(topic).is_some_and(|change| {
@@ -172,10 +173,10 @@ impl Ledger {
         }
     }
 
-    /// A retained message was set aside.
+    /// Records that a retained message was undeliverable.
     pub(crate) fn refused(&mut self, way: Way, topic: &str, payload: &[u8]) {
         match self.changes.get_mut(topic) {
-            // Its absence must not look like a local deletion.
+            // The value's local absence must not look like a local deletion.
             Some(change) if way == Way::In && change.way == way => change.progress = Progress::Unknown,
             Some(_) if way == Way::Out && self.refusals.len() < MAX_TOPICS => {
                 self.refusals
@@ -185,7 +186,7 @@ impl Ledger {
         }
     }
 
-    /// Has the next checkpoint send the local value.
+    /// Makes the next checkpoint send the local value.
     pub(crate) fn repair(&mut self, topic: &str) {
         self.record(topic, Way::Out, ABSENT, Progress::Unknown, false);
     }
@@ -196,7 +197,7 @@ impl Ledger {
             .is_some_and(|change| change.progress == Progress::Sent)
     }
 
-    /// The connection has ended with these messages unacknowledged.
+    /// Records that the connection ended with these messages unacknowledged.
     pub(crate) fn interrupt<'a>(&mut self, unfinished: impl Iterator<Item = &'a Publish>) {
         let unfinished: HashSet<_> = unfinished
             .filter(|message| message.retain)

@@ -1,7 +1,8 @@
-//! Reconciling retained values, since sessions queue no QoS 0 messages.
+//! Reconciles retained values, which is needed because sessions do not queue QoS 0 messages.
 //!
-//! Each connection compares three states: the local values, the peer's as a SUBSCRIBE shows them, and the last ones that both had.
-//! Checkpoints then record what has passed, and send the local value wherever the peer ended up with another.
+//! Each connection compares three states: the local values, the peer's values as a SUBSCRIBE returns them, and the last values
+//! that both sides had. Checkpoints then record what was forwarded, and send the local value wherever the peer ended up with a
+//! different one.
 
 mod ledger;
 mod reader;
@@ -35,7 +36,7 @@ use crate::wire::{Packet, Publish, digest, read};
 
 /// How long a topic must be quiet before its checkpoint, and how long a peer gets to send a retained message late.
 const SETTLE: Duration = Duration::from_millis(250);
-/// Topics that are read, sent or probed together.
+/// Number of topics that are read, sent or probed together.
 const BATCH: usize = 64;
 
 impl Relay<'_> {
@@ -53,7 +54,7 @@ impl Relay<'_> {
             .is_some_and(|(source, _)| Some(source) == self.target(topic))
     }
 
-    /// Reads local retained messages, and keeps of each what `keep` returns.
+    /// Reads the local retained messages that match `filters`. `keep` extracts the part of each message that the caller needs.
     async fn read_local<T: Send>(
         &mut self,
         store: &BridgeStore,
@@ -72,7 +73,7 @@ impl Relay<'_> {
                     is_from_peer: via.is_from_peer(&topic, &message),
                     is_exactly_once: message.qos == QoS::ExactlyOnce && mapping.outbound_qos(&topic) == 2,
                 };
-                // No session waits for its acknowledgement.
+                // Clear QoS and packet ID: no session awaits an acknowledgement of this copy.
                 (message.qos, message.pkid) = (QoS::AtMostOnce, 0);
                 found.insert(topic, (local, keep(message)));
             }
@@ -85,7 +86,8 @@ impl Relay<'_> {
     async fn fetch_values(&mut self) -> Result<Vec<String>> {
         let is_new_session = self.memory.ledger.is_peer_reset;
         if !is_new_session && !self.snapshot_filters().is_empty() {
-            // From here on a live message supersedes the snapshot, so none may predate a QoS 0 change in the outage.
+            // From here on a live message supersedes the snapshot. Drain the backlog first, because it may be older than a QoS 0
+            // change made during the outage.
             self.drain(Duration::MAX).await?;
         }
         self.memory.ledger.stale_copies = HashMap::new();
@@ -95,13 +97,14 @@ impl Relay<'_> {
         let ledger = &mut self.memory.ledger;
         (ledger.is_peer_reset, ledger.assumes_stored) = (false, !self.bridge.config.snapshot_connection);
         if self.memory.subscriptions.confirmed.is_recently_extended() {
-            // An added filter may have more values than the session's queue has room for.
+            // A newly added filter may have more retained values than fit in the session's queue.
             ledger.snapshot.get_or_insert_default();
         }
         if let Some(snapshot) = &mut ledger.snapshot {
             snapshot.is_new_session = is_new_session;
         }
-        // Without local values or an earlier subscription, no message that is due can be mistaken for an unchanged value.
+        // Read first only if there are local values and an earlier subscription. Otherwise no pending live message can be
+        // mistaken for an unchanged value.
         let reads_first = !is_new_session && ledger.snapshot.is_some();
         let read = if reads_first {
             self.read_snapshot().await?
@@ -122,7 +125,7 @@ impl Relay<'_> {
     pub(crate) async fn subscribe_and_compare(&mut self) -> Result<()> {
         let mirrored = self.fetch_values().await?;
         let snapshot = self.memory.ledger.snapshot.take().unwrap_or_default();
-        // Without a session, only a surviving value shows that the peer has not simply lost them all.
+        // Without a persistent session, only a surviving value proves that the peer has not lost all of them.
         let has_kept_state = self.bridge.config.keeps_session() || snapshot.has_match;
         let mut deleted = Vec::new();
         for (topic, expected) in snapshot
@@ -178,7 +181,8 @@ impl Relay<'_> {
             }
             let has_changed = ledger.has_changed(&topic, local);
             if ledger.is_peer_reset && !has_changed && bridge.config.keeps_session() {
-                // As on the first connection, and durably: what the peer lacks was not deleted.
+                // Delete the row, as before the first connection, so that a value missing at the peer is not taken for a
+                // deletion.
                 obsolete.extend(ledger.rows.remove(&topic).map(|row| row.version));
                 ledger.changes.remove(&topic);
             }
@@ -218,8 +222,8 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Asks the peer for each of these topics. Returns those that it has no value for, and that did not change meanwhile.
-    /// It is known to have some value for those in `stored`.
+    /// Probes the peer for each of `topics`. Returns those for which it has no value, and that did not change meanwhile. The
+    /// peer is known to have some value for the topics in `stored`.
     async fn find_absent(&mut self, topics: &[String], stored: &[String]) -> Result<Vec<String>> {
         let Some(store) = self.store.filter(|_| !topics.is_empty()) else {
             return Ok(Vec::new());
@@ -248,7 +252,8 @@ impl Relay<'_> {
             .collect())
     }
 
-    /// Brokers truncate what a wildcard brings, so each absence is confirmed before it deletes a value.
+    /// Deletes local values that the peer no longer has. Brokers truncate the results of wildcard subscriptions, so each absence
+    /// is confirmed by a probe first.
     async fn delete_local(&mut self, candidates: &[String]) -> Result<()> {
         let mut count = 0;
         for batch in candidates.chunks(BATCH) {
@@ -276,7 +281,7 @@ impl Relay<'_> {
         flow.publish(Item::repair(message, target), from, to);
     }
 
-    /// Waits for changes, and settles those of the topics that then stay quiet.
+    /// Waits for changes, and reconciles the changed topics that then stay quiet.
     pub(crate) async fn checkpoint(&mut self) -> Result<()> {
         let Some(store) = self.store else {
             return self.until(|_| false).await;
@@ -300,7 +305,7 @@ impl Relay<'_> {
 
     async fn settle(&mut self, store: &BridgeStore, topics: &[String]) -> Result<()> {
         let mut values = self.read_local(store, topics, Some).await?;
-        // If a value that was read is still queued, its topic is no longer quiet after this.
+        // If a value that was just read is still queued for the peer, delivering it marks its topic as no longer quiet.
         self.await_delivery(store).await?;
         self.flush(Way::Out).await?;
         let (mut saved, mut removed, mut unseen) = (Vec::new(), Vec::new(), Vec::new());
@@ -340,7 +345,8 @@ impl Relay<'_> {
         for topic in self.find_absent(&contested, &stored).await? {
             self.memory.ledger.repair(&topic);
         }
-        // Once the peer has shown a topic, its absence after an outage is a deletion.
+        // Probe topics that the peer has never returned. Only after it has returned a topic does a later absence count as a
+        // deletion.
         for topic in self.find_absent(&unseen, &unseen).await? {
             self.memory
                 .ledger
@@ -352,7 +358,7 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Waits until the peer has acknowledged all that the local session holds now.
+    /// Waits until the peer has acknowledged all messages that are currently in the local session.
     async fn await_delivery(&mut self, store: &BridgeStore) -> Result<()> {
         let bridge = self.bridge;
         let last = self.during(store.last_message()).await??;
@@ -375,7 +381,7 @@ impl Relay<'_> {
         .await
     }
 
-    /// Does not relay meanwhile, so the rows are durable before their messages are written.
+    /// Stores the rows of new topics. Nothing is relayed meanwhile, so the rows are durable before their messages are written.
     pub(crate) async fn save_new_topics(&mut self) {
         let topics = take(&mut self.memory.ledger.new_topics);
         if let Some(store) = self.store {

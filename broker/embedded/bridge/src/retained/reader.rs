@@ -19,12 +19,12 @@ const MAX_IDLE: Duration = Duration::from_secs(30);
 /// Reads the retained messages of one subscription at a time.
 pub(crate) struct Reader {
     link: Link,
-    /// The ping that follows the SUBSCRIBE, and when it was answered.
+    /// The number of the ping that follows the SUBSCRIBE, and when it was answered.
     ping: u64,
     answered_at: Option<Instant>,
     is_subscribed: bool,
     last_value: Instant,
-    /// The time without a value that ends the subscription's snapshot.
+    /// The snapshot ends after this long without a value.
     linger: Duration,
 }
 
@@ -40,7 +40,7 @@ impl Reader {
         }
     }
 
-    /// If it `lingers`, it waits for late values, also those of earlier subscriptions.
+    /// Subscribes to `filters`. With `lingers`, reading also waits for late values, including those of earlier subscriptions.
     pub(super) fn subscribe(&mut self, filters: &[String], lingers: bool) {
         self.link.outbox.pen.subscribe_stored(filters);
         (self.ping, self.answered_at, self.is_subscribed) = (self.link.ping(), None, false);
@@ -56,7 +56,8 @@ impl Reader {
         self.link.is_idle(MAX_IDLE)
     }
 
-    /// Fails unless the connection works. Messages stay unacknowledged, since after a takeover they are the bridge's.
+    /// Checks with a ping that the connection works, and closes it. Messages stay unacknowledged, because after a takeover they
+    /// belong to the bridge's session.
     pub(super) async fn ping_and_close(mut self) -> Result<()> {
         self.link.ping();
         in_time("PINGREQ", async {

@@ -1,5 +1,5 @@
-//! The snapshot connection: a short-lived second client that reads the peer's retained values at QoS 0. It does not identify as a
-//! bridge, so only stored values have the retain flag, and they take no room in the queue of the bridge's session.
+//! The snapshot connection: a short-lived second client that reads the peer's retained values at QoS 0. It does not identify as
+//! a bridge, so only stored values have the retain flag, and they do not fill the queue of the bridge's session.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::subscribe::FILTERS_PER_PACKET;
 use crate::topics::{Way, matches};
 use crate::wire::Publish;
 
-/// Changed values held in memory. Further ones are read in another pass.
+/// Limit on the changed values held in memory. Further ones are read in another pass.
 const MAX_CHANGED_BYTES: usize = 64 << 20;
 /// The score that suspends the snapshot connection: two takeovers in a row, or six checks during which both connections ended.
 /// The latter is usually a link failure.
@@ -25,14 +25,14 @@ const MAX_TAKEOVER_SCORE: u8 = 6;
 const TAKEOVER_SCORE: u8 = 3;
 /// How long a clustered peer gets to close the bridge's connection after a takeover.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);
-/// How long probes do without the snapshot connection after it has failed.
+/// How long probes avoid the snapshot connection after it has failed.
 const PROBE_BACKOFF: Duration = Duration::from_secs(300);
 
-/// What a read asks for.
+/// The kind of subscription that a read uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     Filters,
-    /// Single topics. The connection stays open, since new topics tend to come in a row.
+    /// Single topics. The connection stays open, since new topics tend to appear in bursts.
     Topics,
 }
 
@@ -43,21 +43,23 @@ pub(crate) struct SnapshotFailures {
     last_takeover: Option<Instant>,
     /// The cause and the time, if the last read failed.
     last: Option<(String, Instant)>,
-    /// Some filter brought no value.
+    /// At least one filter returned no value.
     may_be_hidden: bool,
 }
 
 /// The result of one pass over the peer's values.
 #[derive(Default)]
 struct Pass {
-    /// The filters that brought values, and how many. Access rules may hide the values of the others from this client ID.
+    /// The number of values returned for each filter that had any. Access rules may hide the other filters' values from this
+    /// client ID.
     visible: HashMap<String, usize>,
     changed: Vec<Item>,
     bytes: usize,
 }
 
 impl Relay<'_> {
-    /// The filters to read. At QoS 0 a snapshot on the session endangers no acknowledged message.
+    /// Returns the filters to read on the snapshot connection. QoS 0 filters are omitted: reading them on the session puts no
+    /// acknowledged message at risk.
     pub(super) fn snapshot_filters(&self) -> Vec<String> {
         let (bridge, granted) = (self.bridge, &self.memory.subscriptions.granted);
         if !bridge.config.snapshot_connection || self.store.is_none() {
@@ -82,8 +84,9 @@ impl Relay<'_> {
         Ok(read)
     }
 
-    /// Reads the topics of QoS 1 and 2 probes, and removes those that the peer has shown. A probe on the session queues a copy of the
-    /// value, which looks like a live message if it is still there on the next connection.
+    /// Reads the topics of QoS 1 and 2 probes on the snapshot connection, and removes the probes for which the peer returned a
+    /// value. A probe on the session would queue a copy of the value, which looks like a live message if it is still queued on
+    /// the next connection.
     pub(super) async fn read_topics(&mut self, probes: &mut Vec<(String, u8)>) -> Result<()> {
         let failures = &self.memory.snapshot_failures;
         let is_usable = self.bridge.config.snapshot_connection
@@ -198,7 +201,7 @@ impl Relay<'_> {
                 let Ok(source) = String::from_utf8(message.topic.to_vec()) else {
                     continue;
                 };
-                // Otherwise it is a late answer to an earlier probe.
+                // A value that matches no filter is a late response to an earlier probe.
                 let mut is_requested = false;
                 for filter in filters.iter().filter(|filter| matches(&source, filter)) {
                     *pass.visible.entry(filter.clone()).or_default() += 1;
@@ -225,8 +228,8 @@ impl Relay<'_> {
         Ok(pass)
     }
 
-    /// Some peers derive the client ID from the user name, so a clean start would discard the bridge's session and its queue.
-    /// This connects without one, and checks that the bridge's connection survives.
+    /// Checks that a second connection does not take over the bridge's session. Some peers derive the client ID from the user
+    /// name, so a clean start would discard that session and its queue. This check therefore connects without a clean start.
     async fn check_takeover(&mut self) -> Result<()> {
         let failures = &self.memory.snapshot_failures;
         if failures.takeover_score >= MAX_TAKEOVER_SCORE

@@ -1,4 +1,5 @@
-//! A bridge's stored state: a row for each retained topic that it forwards to its peer, and one for the filters of its session there.
+//! A bridge's stored state: one row per retained topic that it forwards to its peer, and one for the filters of its session at
+//! the peer.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,7 +11,7 @@ use crate::bridge::Bridge;
 use crate::wire::digest;
 
 const VERSION: u8 = 1;
-/// The first byte and the key of the filter list. No topic is empty.
+/// The tag byte and the key of the filter list's row. No topic is empty, so the key cannot collide.
 const FILTERS_TAG: u8 = 2;
 const FILTERS_KEY: &str = "";
 const CONCURRENT_REMOVALS: usize = 256;
@@ -18,15 +19,15 @@ const CONCURRENT_REMOVALS: usize = 256;
 /// The filters of the peer's session, with the QoS of [confirmed](crate::subscribe::Confirmed) ones.
 pub(crate) type Filters = BTreeMap<String, Option<u8>>;
 
-/// The last value that both brokers had. All zero if the first is still on its way.
+/// The last value that both brokers had. All zero while the topic's first value is in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(super) digest: u64,
-    /// Its sequence among the local retained messages.
+    /// The value's sequence among the local retained messages.
     pub(super) seq: u64,
-    /// The peer has shown this topic. Otherwise its absence may only mean that access rules hide it.
+    /// The peer has returned a value for this topic. Otherwise its absence may only mean that access rules hide it.
     pub(super) is_visible: bool,
-    /// Not stored: whether the peer was asked to show it, whether it then did not, and the row's own sequence.
+    /// Not stored: whether the topic was probed, whether that probe found nothing, and the row's own sequence in the store.
     pub(super) is_probed: bool,
     pub(super) is_hidden: bool,
     pub(super) version: u64,
@@ -55,13 +56,14 @@ impl Row {
     }
 }
 
-/// Identifies where a topic goes, so that a row does not outlive a change of the peer or the mapping.
+/// Returns a digest of the topic's peer address and remote topic, so that a row becomes obsolete when either changes.
 fn destination(bridge: &Bridge, topic: &str) -> Option<u64> {
     let target = bridge.topics.retained_target(topic)?;
     Some(digest(format!("{} {target}", bridge.config.address).as_bytes()))
 }
 
-/// Names the session, so that the list does not outlive a change of the peer or the client ID.
+/// Returns the filter list's header, which identifies the session, so that the list becomes obsolete when the peer or the client
+/// ID changes.
 fn filters_header(bridge: &Bridge) -> Vec<u8> {
     let mut header = vec![FILTERS_TAG];
     header.put_u64(digest(
@@ -123,7 +125,8 @@ pub(crate) async fn load(
     Ok((rows, filters))
 }
 
-/// A full store must not stop the bridge, which then relies on its memory.
+/// Stores a row, and returns its version. A failure is only logged: a full store must not stop the bridge, which then relies on
+/// its in-memory state.
 async fn put(bridge: &Bridge, store: &BridgeStore, key: &str, value: &[u8]) -> Option<u64> {
     let saved = store.put_row(key, value).await;
     if let Err(error) = &saved
@@ -137,7 +140,7 @@ async fn put(bridge: &Bridge, store: &BridgeStore, key: &str, value: &[u8]) -> O
     saved.ok()
 }
 
-/// Returns the topics with their new versions.
+/// Stores rows, and returns their topics with their new versions.
 pub(super) async fn save(
     bridge: &Bridge,
     store: &BridgeStore,

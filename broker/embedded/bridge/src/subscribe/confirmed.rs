@@ -1,8 +1,8 @@
-//! The filters that the peer's session needs no renewal of. MQTT 3.1.1 cannot renew a subscription without queueing its retained
-//! values, and a peer whose queue they fill drops live messages. No I/O.
+//! Tracks the filters that need no renewal in the peer's session. MQTT 3.1.1 cannot renew a subscription without queueing its
+//! retained values, and a peer whose queue they fill drops live messages. No I/O.
 //!
-//! Session Present alone is no proof: a CONNECT whose CONNACK was lost may have created an empty session. So filters are confirmed
-//! together, and a message on one of them proves the session that has them all.
+//! Session Present alone is no proof: a CONNECT whose CONNACK was lost may have created an empty session. Filters are therefore
+//! confirmed together, and a message on any of them proves that the session has them all.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ pub(crate) struct Confirmed {
 }
 
 impl Confirmed {
-    /// A filter was added to a resumed session.
+    /// Records that a filter was added to a resumed session.
     pub(super) fn note_added(&mut self) {
         self.extended_at = Some(Instant::now());
     }
@@ -41,7 +41,8 @@ impl Confirmed {
             .retain(|filter, qos| is_intact && wanted.contains(&(filter.clone(), *qos)));
     }
 
-    /// The session has all of these now.
+    /// Records that the session now has all of `filters`. Recently added ones stay unconfirmed until the peer has probably
+    /// persisted them.
     pub(super) fn confirm(&mut self, filters: impl Iterator<Item = (String, u8)>) {
         let is_settled = !self.is_recently_extended();
         self.filters = filters

@@ -1,4 +1,4 @@
-//! The bridge's subscriptions at the peer. Each filter has a packet of its own, so that a refusal affects no other.
+//! The bridge's subscriptions at the peer. Each filter is sent in its own packet, so that a refusal affects no other.
 
 mod confirmed;
 
@@ -19,21 +19,21 @@ use crate::wire::{Publish, code_name};
 
 /// The subscription identifier that marks requested retained messages.
 pub(crate) const SNAPSHOT_ID: usize = 1;
-/// Connections that may end during a request before the peer is taken to refuse it that way.
+/// Number of connections that may end during a request before the close is treated as a refusal of that request.
 const MAX_STRIKES: u8 = 3;
 /// The limit of AWS IoT Core.
 pub(crate) const FILTERS_PER_PACKET: usize = 8;
-/// Stands for all probes in [`Subscriptions::strikes`]. No filter is empty.
+/// The key of all probes in [`Subscriptions::strikes`]. No filter is empty, so it cannot collide.
 const PROBE: &str = "";
-/// The longest that the peer's backlog delays the request for retained values.
+/// Maximum time that the peer's backlog may delay the request for retained values.
 const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
-/// The smallest window that common brokers default to.
+/// The smallest default in-flight window among common brokers.
 pub(crate) const SMALL_WINDOW: usize = 10;
-/// The smallest queue that they default to. A filter with fewer values is renewed even if it is confirmed.
+/// The smallest default queue length among common brokers. A filter with fewer values is renewed even if it is confirmed.
 const SMALL_QUEUE: usize = 100;
 const MOSQUITTO_QUEUE: usize = 1_000;
 const DRAIN_PAUSE: Duration = Duration::from_millis(10);
-/// The longest wait for room in the peer's window between two probes.
+/// Maximum wait between two probes for space in the peer's window.
 const MAX_PROBE_WAIT: Duration = Duration::from_secs(2);
 
 /// The two rounds of subscribing on a connection.
@@ -41,7 +41,8 @@ const MAX_PROBE_WAIT: Duration = Duration::from_secs(2);
 enum Round<'a> {
     /// Before the backlog: the filters that the session may lack.
     Early,
-    /// After it: requests retained values, unless the snapshot connection has `read` them, with a count for each filter.
+    /// After the backlog: requests retained values, unless the snapshot connection has read them. `read` has its count for each
+    /// filter.
     Compare {
         read: &'a HashMap<String, usize>,
         is_new_session: bool,
@@ -50,14 +51,14 @@ enum Round<'a> {
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
-    /// What the peer's session may have, with the QoS if it was acknowledged.
+    /// The filters that the peer's session may have, with the QoS if it was acknowledged.
     pub(crate) active: BTreeMap<String, Option<u8>>,
-    /// The filters that it is known to have, and the list in the store.
+    /// The filters that the session is known to have, and the list in the store.
     pub(crate) granted: BTreeSet<String>,
     stored: rows::Filters,
     pub(crate) confirmed: Confirmed,
     pub(crate) strikes: HashMap<String, (u8, Instant)>,
-    /// The request in flight, and how many responses it still lacks.
+    /// The request in flight, and the number of responses that it still awaits.
     request: Option<(String, u8)>,
     codes: Vec<u8>,
     /// A CONNECT went unanswered. It may have created an empty session, which the next CONNACK reports as present.
@@ -93,7 +94,7 @@ impl Subscriptions {
         }
     }
 
-    /// Adopts the stored list, unless the session is new or this process knows it better.
+    /// Adopts the stored filter list, unless the session is new or this process already tracks it.
     pub(crate) fn restore(&mut self, stored: rows::Filters, is_resumed: bool) {
         if is_resumed && self.active.is_empty() {
             self.active = stored.keys().map(|filter| (filter.clone(), None)).collect();
@@ -106,7 +107,7 @@ impl Subscriptions {
         self.stored = stored;
     }
 
-    /// Whether a filter with this many retained values is left as it is.
+    /// Whether a filter with this many retained values is left unrenewed.
     fn skips_renewal(&self, filter: &str, values: usize) -> bool {
         self.working.contains(filter)
             || (values >= SMALL_QUEUE && self.confirmed.filters.contains_key(filter))
@@ -176,8 +177,8 @@ impl Relay<'_> {
         }
     }
 
-    /// Subscribes for the retained messages of `filters`. Those that are `permanent` are at once renewed without the identifier, so
-    /// that live messages lack it. Returns the number of packets.
+    /// Subscribes to get the retained messages of `filters`. The `permanent` ones are immediately renewed without the
+    /// subscription identifier, so that live messages lack it. Returns the number of packets.
     fn request_snapshot(&mut self, filters: &[(String, u8)], permanent: &[(String, u8)]) -> u8 {
         let (pen, has_ids) = (&mut self.peer.outbox.pen, self.outward.limits.subscription_ids);
         self.memory.ledger.peer_marks &= has_ids;
@@ -241,7 +242,8 @@ impl Relay<'_> {
                 );
             }
         }
-        // First, or after a crash a renewed filter would vouch for those that an empty session still lacks.
+        // Save first. Otherwise, after a crash, one renewed filter would count as proof of others that an empty session still
+        // lacks.
         self.save_filters().await;
         let mirrored = self.subscribe(Round::Compare { read, is_new_session }).await?;
         let known = &mut self.memory.subscriptions;
@@ -330,12 +332,13 @@ impl Relay<'_> {
             }
             bridge.note_filter(PEER, &filter, refusal);
         }
-        // Last, so that replacing a filter with an overlapping one leaves no gap.
+        // Unsubscribe last, so that replacing a filter with an overlapping one leaves no gap.
         self.unsubscribe_unwanted().await?;
         Ok(mirrored)
     }
 
-    /// Asks for the retained messages of single topics, by subscribing to them for an instant. Returns those that were granted.
+    /// Requests the retained messages of single topics, by subscribing to them briefly. Returns the topics whose subscription
+    /// was granted.
     pub(crate) async fn probe(&mut self, topics: &[(String, u8)]) -> Result<Vec<String>> {
         let (wanted, mut granted) = (self.bridge.topics.filters(Way::In), Vec::new());
         for (index, chunk) in topics.chunks(FILTERS_PER_PACKET).enumerate() {
@@ -375,7 +378,7 @@ impl Relay<'_> {
         Ok(granted)
     }
 
-    /// Lets the peer's queued messages pass first, since they look the same as the retained messages that a SUBSCRIBE brings.
+    /// Waits for the peer's queued messages first, since they look the same as the retained messages that a SUBSCRIBE returns.
     pub(crate) async fn await_backlog(&mut self) -> Result<()> {
         let may_have_backlog =
             !self.memory.ledger.is_peer_reset && !self.bridge.topics.filters(Way::In).is_empty();
@@ -384,15 +387,15 @@ impl Relay<'_> {
             self.subscribe(Round::Early).await?;
             self.save_filters().await;
         }
-        // A suspect is only tried on a connection that is known to work.
+        // Retry a suspected poison message only on a connection that is known to work.
         if may_have_backlog || !self.outward.suspects.is_empty() {
             self.drain(MAX_BACKLOG_WAIT).await?;
         }
         Ok(())
     }
 
-    /// Waits until the peer holds nothing back, which it only does while its window is full. The window's size is unknown, but a
-    /// ping shows how much of it is in use.
+    /// Waits until the peer has no queued messages, which it only has while its window is full. The window's size is unknown,
+    /// but a ping shows how much of it is in use.
     pub(crate) async fn drain(&mut self, limit: Duration) -> Result<()> {
         let (start, mut peak) = (Instant::now(), 0);
         while start.elapsed() < limit {

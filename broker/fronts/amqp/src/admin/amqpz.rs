@@ -1,4 +1,4 @@
-//! `/amqpz`: connections of this node, with what they have.
+//! `/amqpz`: this node's connections, with their channels and consumers.
 
 use std::sync::Arc;
 
@@ -11,20 +11,20 @@ use crate::connection::{Local, WithClient};
 use crate::consume::deliver::Kind;
 use crate::front::Front;
 
-/// Connections of a page, unless asked for another number, and at most.
+/// Default and maximum number of connections per page.
 const PAGE: usize = 256;
 const MAX_PAGE: usize = 1_024;
-/// Consumers that are listed of a connection.
+/// Maximum number of consumers listed per connection.
 const MAX_CONSUMERS: usize = 1_024;
 
 #[derive(Serialize)]
 struct Amqpz {
     node: String,
     now: String,
-    /// Of this node.
+    /// Number of connections on this node.
     connected: usize,
     connections: Vec<Shown>,
-    /// Where the next page begins.
+    /// The `after` parameter for the next page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<u64>,
 }
@@ -40,11 +40,11 @@ struct Shown {
     since: String,
     channels: usize,
     consumers: usize,
-    /// Messages that it has and did not acknowledge.
+    /// Messages delivered and not yet acknowledged.
     unacknowledged: usize,
-    /// Messages that it published and that are not stored yet.
+    /// Published messages that are not yet stored.
     unconfirmed: usize,
-    /// Bytes that wait for its socket.
+    /// Bytes waiting to be written to the socket.
     pending_bytes: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     consumer_list: Vec<Consumer>,
@@ -67,7 +67,7 @@ struct Wanted {
     limit: usize,
 }
 
-/// Answers for a front.
+/// Creates the `/amqpz` handler.
 pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
     let front = Arc::clone(front);
     of_function(move |request| {
@@ -109,7 +109,7 @@ fn wanted(request: &Request) -> Result<Wanted, String> {
     })
 }
 
-/// The first connections of this worker that are wanted, and one more than that.
+/// This worker's first matching connections: one more than the limit, to detect a further page.
 fn connected(wanted: &Wanted) -> Vec<Shown> {
     let mut pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
     pairs.retain(|pair| pair.conn.id() > wanted.after);

@@ -1,4 +1,4 @@
-//! The front's figures.
+//! Prometheus metrics of the AMQP frontend.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use crate::session::client::Client;
 
 struct Metrics(Arc<Front>);
 
-/// Adds the metrics of the front and `/amqpz`.
+/// Registers the metrics and `/amqpz`.
 pub fn register(registry: &mut Registry, front: &Arc<Front>, node_name: String) {
     registry.metrics(Arc::new(Metrics(Arc::clone(front))));
     registry.route("/amqpz", admin::handler(front, node_name));
@@ -96,7 +96,7 @@ fn add(sum: [u64; 3], of: [u64; 3]) -> [u64; 3] {
     [sum[0] + of[0], sum[1] + of[1], sum[2] + of[2]]
 }
 
-/// Channels and consumers of this worker's clients, and messages that they have.
+/// Counts this worker's channels, consumers and unacknowledged deliveries.
 fn held_here() -> [u64; 3] {
     let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
     let look = |client: &mut Client| {

@@ -1,4 +1,4 @@
-//! Metrics, `/amqpz`, and connections as the administration service lists them.
+//! Metrics, `/amqpz`, and connection descriptions for the administration service.
 
 mod amqpz;
 mod census;

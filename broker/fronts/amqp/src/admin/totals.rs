@@ -1,4 +1,4 @@
-//! Metrics of the queues that this node leads. Those of all nodes add up to the cluster's.
+//! Metrics of the queues that this node leads. Summing them over all nodes gives the cluster's totals.
 
 use std::cmp::Reverse;
 
@@ -6,12 +6,12 @@ use mainstem_monitoring::metrics::Family;
 use mainstem_queues::{Backend, Counts, name_of};
 use mainstem_streams::{Place, StreamRef};
 
-/// The streams of queues capture these.
+/// Subject filter that selects the streams of queues.
 const SUBJECTS: &str = "$QUEUE.>";
 
-/// Queues that are looked at for a scrape: those that come first by account and name.
+/// Maximum number of queues counted per scrape, taken in order of account and name.
 const MAX_QUEUES: usize = 10_000;
-/// Queues that get their own series, fullest first.
+/// Maximum number of queues with their own time series, fullest first.
 const MAX_LABELED: usize = 1_000;
 const PAGE: usize = 1_000;
 

@@ -1,4 +1,4 @@
-//! A full disk: who publishes is not read from until there is room, and is told.
+//! Blocks publishers while the disk is full: their sockets are not read, and they get `connection.blocked` if they support it.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::publish::route;
 use crate::publish::{self, Content};
 use crate::session::queue::task;
 
-/// Time between two looks at the disk.
+/// Interval between checks of the disk's state.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Publishes a message when there is room for it.
+/// Publishes a message, first waiting for disk space if necessary.
 pub(crate) fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,

@@ -1,4 +1,4 @@
-//! The protocol of one connection: frames in, effects out. No IO.
+//! The protocol state machine of one connection. It does no I/O.
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -20,29 +20,29 @@ use crate::error::{CloseReason, Refusal};
 use crate::session::channel;
 use crate::session::client::{Client, Tuned};
 
-/// Longest frame of who is not let in yet.
+/// Maximum frame size until the connection is tuned.
 const HELLO_BYTES: usize = 64 << 10;
 
-/// State of one connection's conversation.
+/// Protocol state of one connection.
 pub struct Session {
     pub(crate) phase: Phase,
-    /// From the client properties: its connection name, and its product and version.
+    /// The connection name, product and version from the client properties.
     pub(crate) name: Box<str>,
     pub(crate) software: [Box<str>; 2],
-    /// Since its virtual host is open.
+    /// Set once the virtual host is open.
     pub(crate) client: Option<Box<Client>>,
-    /// What frames wait for.
+    /// Asynchronous work that must finish before the next frame is handled.
     pub(crate) step: Option<Step>,
     pub(crate) max_frame_bytes: usize,
-    /// How often both sides show that they are there.
+    /// The negotiated heartbeat timeout.
     pub(crate) heartbeat: Option<Duration>,
     pub(crate) last_inbound: Instant,
-    /// When the client is looked after next; other timers come in between.
+    /// Time of the next liveness check. The timer also fires earlier for other deadlines.
     pub(crate) next_look: Instant,
     pub(crate) next_beat: Option<Instant>,
 }
 
-/// What is expected of a client.
+/// The handshake phase, named after the input expected next.
 #[derive(Default)]
 pub(crate) enum Phase {
     #[default]
@@ -79,10 +79,10 @@ impl Session {
     }
 }
 
-/// Handles all whole frames of `data`.
+/// Handles all complete frames in `data`.
 ///
 /// # Errors
-/// The connection has to end.
+/// The connection must be closed.
 pub(crate) fn process(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -179,7 +179,7 @@ fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<()
     }
 }
 
-/// Goes on when what frames waited for is there.
+/// Completes the pending step, or waits until the session can handle frames again.
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
     connection.poll_step(
         conn,
@@ -192,14 +192,15 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
     )
 }
 
-/// Has something done where streams are, and goes on with what came of it.
+/// Runs `work` on the store's runtime while the connection is paused, then calls `then` with the result, or `None` if the task
+/// failed.
 pub(crate) fn step<T: Send + 'static>(
     connection: &Connection,
     work: impl Future<Output = T> + Send + 'static,
     then: impl FnOnce(&Connection, &Rc<Conn>, Option<T>) -> Result<(), CloseReason> + 'static,
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    // It may look for what was published before it.
+    // Submit pending publishes first, since `work` may expect to see them.
     connection.local.own.batch.borrow_mut().send();
     let doing = store.runtime.spawn(work);
     connection.session.borrow_mut().step = Some(Step::new(async move {
@@ -210,13 +211,13 @@ pub(crate) fn step<T: Send + 'static>(
     Ok(())
 }
 
-/// Streams, for as long as there are some.
+/// Calls `access` with the stream service, if it is available.
 pub(crate) fn with_streams<R>(connection: &Connection, look: impl FnOnce(&Streams) -> R) -> Option<R> {
     let store = connection.local.front.store()?;
     Some(look(&store.streams))
 }
 
-/// The last words.
+/// Sends the final output: the supported protocol header, or `connection.close`.
 pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     match reason {
         CloseReason::OtherProtocol => {

@@ -1,4 +1,4 @@
-//! From the protocol header to an open virtual host: what both sides agree on. Who the client is: [`crate::connection::sasl`].
+//! The connection handshake, from the protocol header to an open virtual host. Authentication is in [`crate::connection::sasl`].
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::connection::{Connection, WithClient, say};
 use crate::error::{CloseReason, Refusal};
 use crate::session::client::{Client, Tuned};
 
-/// The least that both sides have to take.
+/// The smallest `frame_max` that the specification allows.
 const MIN_FRAME_BYTES: u32 = 4096;
 
 const OPEN: MethodId = MethodId {
@@ -30,7 +30,7 @@ const TUNE_OK: MethodId = MethodId {
     method: 31,
 };
 
-/// What of RabbitMQ's extensions is there.
+/// The RabbitMQ extensions that this server supports.
 const CAPABILITIES: [&str; 9] = [
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -43,7 +43,7 @@ const CAPABILITIES: [&str; 9] = [
     "direct_reply_to",
 ];
 
-/// The client speaks AMQP.
+/// Sends `connection.start` after a valid protocol header.
 pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) {
     let (mut capabilities, mut properties) = (Vec::new(), Vec::new());
     let capabilities = Table::build(
@@ -71,7 +71,7 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) {
     connection.session.borrow_mut().phase = Phase::StartOk;
 }
 
-/// The client says who it is.
+/// Handles `connection.start-ok`: authenticates the client and sends `connection.tune`.
 pub(crate) fn start_ok(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -167,7 +167,7 @@ pub(crate) fn tune_ok(
     Ok(())
 }
 
-/// The client chooses its virtual host, which is an account; `/` is its user's default one.
+/// Handles `connection.open`. A virtual host is an account, and `/` is the user's default one.
 pub(crate) fn open(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -214,7 +214,7 @@ pub(crate) fn open(
     Ok(())
 }
 
-/// A token is to be another one from now on.
+/// Handles `connection.update-secret`, which replaces the client's token.
 pub(crate) fn update_secret(
     connection: &Connection,
     conn: &Rc<Conn>,

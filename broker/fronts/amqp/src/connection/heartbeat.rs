@@ -1,4 +1,4 @@
-//! What is due for a connection: signs of life both ways, and what waits for its socket.
+//! A connection's timers: heartbeats in both directions, the handshake timeout and the write deadline.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -12,12 +12,12 @@ use crate::connection::{Connection, WithClient};
 use crate::consume::{get, qos};
 use crate::error::CloseReason;
 
-/// Time between two looks at a client that wants no heartbeats.
+/// Interval between checks of a client that has disabled heartbeats.
 const SELDOM: Duration = Duration::from_secs(300);
-/// The same while a password is being checked.
+/// Minimum interval between checks during the handshake, which a password verification can prolong.
 const SOON: Duration = Duration::from_secs(1);
 
-/// A time that was scheduled has come; which one is seen by looking.
+/// Handles a timer expiry. Timers carry no type, so this checks each of the connection's deadlines.
 pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     let now = Instant::now();
     // A busy consumer gets backpressure instead. Heartbeats and TCP detect a dead one.
@@ -39,11 +39,11 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     get::ask_again(connection);
 }
 
-/// Looks whether the client is still there, shows that the broker is, and says when that is done next.
+/// Enforces the handshake and heartbeat timeouts, sends a heartbeat if one is due, and schedules the next check.
 pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
     let (is_open, is_waiting, heartbeat, last_inbound, next_beat) = {
         let session = connection.session.borrow();
-        // What it sends is not read meanwhile.
+        // The client's heartbeats are not read while the session is paused.
         let is_waiting = session.is_busy();
         let last_inbound = if is_waiting { now } else { session.last_inbound };
         let is_open = session.client.is_some();
@@ -60,7 +60,7 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
         let limit = connection.local.front.config.load().connect_timeout_ms;
         let deadline = connection.facts.start + Duration::from_millis(limit);
         if now >= deadline && !is_waiting {
-            // As RabbitMQ: without a word.
+            // Close without sending anything, as RabbitMQ does.
             return connection.close(CloseReason::Refused);
         }
         next = deadline.max(now + SOON);

@@ -1,4 +1,4 @@
-//! What each method of a channel does.
+//! Dispatches the methods received on a channel.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! AMQP on the connections that all fronts share.
+//! Adapts AMQP sessions to the connection driver that all frontends share.
 
 pub(crate) mod blocked;
 pub(crate) mod dispatch;
@@ -33,15 +33,15 @@ use crate::session::channel::Channel;
 use crate::session::client::Client;
 
 pub(crate) type Connection = front_common::Connection<Session>;
-/// The front on one worker.
+/// The frontend's per-worker context.
 pub type Local = front_common::Local<Session>;
 
-/// What the front has on each worker.
+/// AMQP-specific state of one worker.
 pub struct Own {
-    /// What this worker's connections publish to streams; it goes on at the end of each read.
+    /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
     pub(crate) consumers: Maintenance,
-    /// Headers of the last messages that came and went.
+    /// Caches of the most recent header conversions, for publishes and for deliveries.
     pub(crate) written: RefCell<Written>,
     pub(crate) read: RefCell<Read>,
 }
@@ -57,9 +57,10 @@ impl Default for Own {
     }
 }
 
-/// What sessions add to a connection.
+/// Gives access to a connection's AMQP client state.
 pub(crate) trait WithClient {
-    /// Looks at the client, if its connection is open. Nothing may be delivered meanwhile.
+    /// Calls `access` with the client, if the connection is open. The session is borrowed meanwhile, so `access` must not
+    /// trigger deliveries.
     fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
 }
 

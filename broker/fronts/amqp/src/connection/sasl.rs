@@ -1,4 +1,4 @@
-//! Who a client is, as PLAIN, AMQPLAIN or its certificate say.
+//! SASL authentication with PLAIN, AMQPLAIN or EXTERNAL (the client certificate).
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ use crate::connection::Connection;
 use crate::connection::dispatch::{Session, Step, Then};
 use crate::error::{CloseReason, Refusal};
 
-/// What a client shows.
+/// The credentials that a client presents.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Login {
     user: String,
@@ -52,7 +52,7 @@ impl Login {
         })
     }
 
-    /// The same user with another secret.
+    /// Credentials for `connection.update-secret`: the same user with a new secret.
     pub(crate) fn renewed(user: &str, secret: &[u8]) -> Self {
         Self {
             user: user.to_owned(),
@@ -62,13 +62,13 @@ impl Login {
     }
 }
 
-/// Certificates name users.
+/// Whether the listener maps client certificates to users.
 pub(crate) fn takes_certificates(connection: &Connection) -> bool {
     let config = connection.local.front.config.load();
     Session::endpoint(&config, &connection.facts).maps_certificates()
 }
 
-/// Finds out who it is, and goes on with that; `None`: nobody that is known.
+/// Authenticates the client, then calls `then` with its principal, or `None` if authentication failed.
 pub(crate) fn check(
     connection: &Connection,
     conn: &Rc<Conn>,

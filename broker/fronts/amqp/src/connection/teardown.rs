@@ -1,4 +1,4 @@
-//! What goes with consumers and connections: exclusive queues, and those that are deleted when nobody reads them any more.
+//! Releases a closed connection's consumers and exclusive queues.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ use mainstem_core::Conn;
 use crate::connection::Connection;
 use crate::session::client::Client;
 
-/// The client is gone: all that it has is others' at once.
+/// Requeues the client's unacknowledged messages immediately, and starts deleting its exclusive queues.
 pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) {
     let Some(store) = connection.local.front.store() else {
         return;

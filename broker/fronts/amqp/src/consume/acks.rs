@@ -1,4 +1,4 @@
-//! What clients say of messages that they have.
+//! Settles deliveries: `basic.ack`, `basic.nack`, `basic.reject` and `basic.recover`.
 
 use std::rc::Rc;
 
@@ -21,7 +21,7 @@ pub(crate) fn kind(requeue: bool) -> AckKind {
     }
 }
 
-/// The client is done with a message, or with all up to it.
+/// Settles one delivery, or with `multiple` all up to its tag. In a transaction, this takes effect on commit.
 pub(crate) fn answer(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -62,7 +62,7 @@ pub(crate) fn answer(
     Ok(())
 }
 
-/// Says it to the queue. `awaited`: who waits until that is stored.
+/// Sends an acknowledgement to the queue. `awaited` identifies the transaction that waits for it to be stored.
 pub(crate) fn say(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -77,12 +77,12 @@ pub(crate) fn say(
             .settle(&store?.streams, message, false, kind, awaited)
     });
     if let (None | Some(0), Some(awaited)) = (confirmations.flatten(), awaited) {
-        // Its queue was deleted, or is a stream.
+        // No confirmation will come, because the queue was deleted or is a stream queue.
         outcomes::answered(connection, conn, awaited, false);
     }
 }
 
-/// All that the client has of this channel comes again.
+/// Handles `basic.recover` by requeuing all of the channel's unacknowledged messages.
 pub(crate) fn recover(
     connection: &Connection,
     conn: &Rc<Conn>,

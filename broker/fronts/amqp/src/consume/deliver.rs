@@ -1,4 +1,4 @@
-//! Who reads queues: what comes to consumers and to `basic.get` is written to their clients.
+//! Queue readers, which serve consumers and `basic.get`, and write their deliveries to the client.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,22 +25,21 @@ use crate::session::client::Client;
 pub struct Reader {
     pub(crate) channel: u16,
     pub(crate) kind: Kind,
-    /// What it sends counts as acknowledged when the client's socket has taken it.
+    /// Whether a delivery counts as acknowledged once it is written to the socket.
     pub(crate) no_ack: bool,
-    /// A message that comes again says how often it came before, as from RabbitMQ's quorum queues.
+    /// Whether a redelivery carries its delivery count, as with RabbitMQ's quorum queues.
     counts_deliveries: bool,
-    /// The queue's name.
     pub(crate) queue: Box<str>,
     pub(crate) of_queue: front_queues::Reader,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// With what the client calls it.
+    /// An active consumer, with its consumer tag.
     Consumer(Box<str>),
-    /// It gets nothing more, and the client still has something of it.
+    /// A cancelled consumer that still has unacknowledged deliveries.
     Cancelled,
-    /// It asks for single messages.
+    /// Serves `basic.get`.
     Getter,
 }
 
@@ -153,7 +152,7 @@ impl Host for Session {
 }
 
 impl Client {
-    /// A message came for a reader. False: the client does not get it.
+    /// Writes a reader's delivery to the client. Returns false if the client cannot take it.
     fn take(&mut self, own: &Own, number: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool {
         let Some(reader) = self.readers.get_mut(&number) else {
             return false;
@@ -167,7 +166,7 @@ impl Client {
                 .getting
                 .as_ref()
                 .is_some_and(|getting| getting.reader == number),
-            // Nobody would bring again what is read of a log.
+            // A stream queue does not redeliver, so its messages are accepted even beyond the channel's prefetch.
             Kind::Consumer(_) => reader.no_ack || reader.of_queue.is_of_log() || channel.has_room(),
         };
         let Some(of_reader) = reader
@@ -240,7 +239,7 @@ impl Reader {
     }
 }
 
-/// Writes a message with what carries it. `properties`: encoded ones.
+/// Writes a content-carrying method with its header and body frames. `properties` must be encoded already.
 pub(crate) fn write_message(
     out: &mut Vec<u8>,
     (channel, carrier): (u16, Method<'_>),
@@ -255,7 +254,7 @@ pub(crate) fn write_message(
     }
 }
 
-/// Ends a reader. What the client has and did not acknowledge is another one's.
+/// Ends a reader, and requeues its unacknowledged messages.
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     stop_listening(connection, conn, Id::Sole(number));
     let reader = consumers::end(connection, conn, number);
@@ -269,7 +268,7 @@ pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     }
 }
 
-/// It hears nothing more at this subscription, if it has it.
+/// Removes one of the connection's internal subscriptions, if it exists.
 pub(crate) fn stop_listening(connection: &Connection, conn: &Conn, id: Id) {
     if let Some(subscription) = conn.subscription(&id.write()) {
         connection.local.worker.unsubscribe(&subscription);
@@ -278,7 +277,7 @@ pub(crate) fn stop_listening(connection: &Connection, conn: &Conn, id: Id) {
 
 /// Closes the channel of a reader that has exceeded the consumer timeout.
 fn time_out(connection: &Connection, conn: &Rc<Conn>, reader: u32, timeout: Duration) {
-    // A method in progress must not find its channel gone; the next tick tries again.
+    // A method in progress must not lose its channel. The next tick tries again.
     if connection.session.borrow().is_busy() {
         return;
     }

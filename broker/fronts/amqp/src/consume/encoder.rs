@@ -1,11 +1,12 @@
-//! What the core calls subscriptions. Each connection writes its deliveries itself: they have numbers of their channels.
+//! Subscription IDs, and a no-op encoder for the core. Connections encode deliveries themselves, because delivery tags are per
+//! channel.
 
 use mainstem_core::{Encoder, Entry, Run};
 
-/// Writes nothing: connections pick all that they get.
+/// Writes nothing, since connections handle every delivery in `pick`.
 pub(crate) struct NoEncoder(u8);
 
-/// It has a value, so that it has an address of its own.
+/// The field makes the type non-zero-sized, so that the static has a unique address.
 pub(crate) static NONE: NoEncoder = NoEncoder(0);
 
 impl Encoder for NoEncoder {
@@ -22,18 +23,18 @@ impl Encoder for NoEncoder {
     }
 }
 
-/// A subscription, as the core knows it.
+/// Identifies one of a connection's internal subscriptions in the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Id {
     /// The inbox of a reader.
     Queue(u32),
-    /// Answers to requests of a channel.
+    /// A channel's direct reply-to inbox.
     Replies(u16),
-    /// Where acknowledgements are confirmed.
+    /// The inbox for confirmations of stored acknowledgements.
     Confirmations,
-    /// The connection has exclusive queues.
+    /// Shows all nodes that the owner of exclusive queues is connected.
     Owner,
-    /// This reader is the only one of its queue.
+    /// Shows all nodes that this reader is its queue's exclusive consumer.
     Sole(u32),
 }
 

@@ -1,4 +1,4 @@
-//! `basic.get`: one message, if there is one.
+//! `basic.get`: fetches one message, if the queue has any.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -18,23 +18,24 @@ use crate::consume::deliver::{self, Kind};
 use crate::error::Refusal;
 use crate::session::queue::{self, task};
 
-/// When the queue is asked again: the answer may be lost between nodes.
+/// Time after which a get is repeated, since its response can be lost between nodes. Also limits [`RecentRequeues::wait`].
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What was on its way to a consumer when that ended is back in its queue so much later. Who gets nothing meanwhile looks again.
+/// Time for the in-flight messages of an ended reader to return to their queue. A get that finds the queue empty meanwhile
+/// retries.
 const RETURNING: Duration = Duration::from_millis(300);
 const PAUSE: Duration = Duration::from_millis(50);
-/// Queues that are remembered for that, before those are forgotten whose time is over.
+/// Number of entries at which the expired ones are pruned.
 const MAX_RETURNING: usize = 1_024;
 
-/// Queues whose readers have ended just now, on any connection of this node.
+/// The queues for which a reader on this node has recently ended, and whose messages may still be requeued.
 #[derive(Default)]
 pub(crate) struct Returning(Mutex<HashMap<StreamId, Instant>>);
 
 impl Returning {
-    /// A reader of the queue has ended.
+    /// Records that a reader of the queue has ended.
     pub(crate) fn note(&self, store: &Backend, queue: &StreamRef) {
-        // A local leader hears of that before any later request.
+        // A local leader requeues the messages before it handles any later request.
         if store.streams.place_of(queue) == Place::Here {
             return;
         }
@@ -45,7 +46,7 @@ impl Returning {
         ended.insert(queue.id(), Instant::now());
     }
 
-    /// Waits until what was on its way to readers that have ended is back in the queue, or has had its time.
+    /// Waits until the in-flight messages of recently ended readers are back in the queue, or until the timeout.
     pub(crate) async fn wait(&self, store: &Backend, queue: &StreamRef) {
         if !self.is_one(queue) {
             return;
@@ -70,10 +71,10 @@ impl Returning {
     }
 }
 
-/// A client that waits for the answer, and says nothing more until then.
+/// A `basic.get` in progress. The connection's frames are paused until it is answered.
 pub(crate) struct Getting {
     pub(crate) reader: u32,
-    /// When the queue is asked again.
+    /// The time at which the request is repeated.
     again_at: Instant,
 }
 
@@ -153,7 +154,7 @@ fn ask(connection: &Connection, reader: u32) {
     });
 }
 
-/// To be called now and then.
+/// Repeats the pending get if its retry time has passed. Called on each timer tick.
 pub(crate) fn ask_again(connection: &Connection) {
     let late = connection.with_client(|client| {
         let getting = client.getting.as_mut()?;
@@ -167,7 +168,7 @@ pub(crate) fn ask_again(connection: &Connection) {
     }
 }
 
-/// The queue has nothing for a reader now.
+/// Handles an empty queue: sends `basic.get-empty`, or retries if messages may still be requeued.
 pub(crate) fn nothing(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     let again_at = Instant::now() + PAUSE;
     let channel = connection.with_client(|client| {

@@ -1,4 +1,4 @@
-//! Consumers: `basic.consume`, `basic.cancel`, and how many messages they may have.
+//! Consumers: `basic.consume` and `basic.cancel`.
 
 pub(crate) mod acks;
 pub(crate) mod deliver;
@@ -151,7 +151,7 @@ fn filter_of(arguments: &Table<'_>) -> Result<StreamFilter, Refusal> {
     })
 }
 
-/// Where a consumer of a log begins.
+/// Parses the start offset of a stream queue's consumer.
 fn offset_of(value: Value<'_>) -> Result<Offset, Refusal> {
     let offset = match value {
         Value::Timestamp(seconds) => Some(Offset::since_seconds(seconds)),
@@ -164,7 +164,7 @@ fn offset_of(value: Value<'_>) -> Result<Offset, Refusal> {
     offset.ok_or_else(|| Refusal::precondition(format!("invalid arg '{OFFSET}': expected {what}")))
 }
 
-/// What is asked of those who read a log, as with RabbitMQ.
+/// Checks RabbitMQ's requirements for a stream queue's consumer: a prefetch count and manual acknowledgement.
 fn check_log(
     connection: &Connection,
     queue: &str,
@@ -185,7 +185,7 @@ fn check_log(
     }
 }
 
-/// A consumer gets nothing more. What the client has of it stays the client's.
+/// Handles `basic.cancel`. Deliveries stop, but the client can still acknowledge those it has.
 pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, cancel: &BasicCancel<'_>) {
     let consumer_tag = cancel.consumer_tag;
     let number_of_reader = connection.with_client(|client| {
@@ -201,14 +201,14 @@ pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, canc
     match number_of_reader.flatten() {
         Some(reader) => {
             deliver::stop_listening(connection, conn, Id::Sole(reader));
-            // One that has nothing ends here.
+            // This ends the reader if it has no unacknowledged messages.
             consumers::pump(connection, conn);
         }
         None => replies::cancel(connection, conn, number, consumer_tag),
     }
 }
 
-/// The queue of a reader was deleted: its consumer is told.
+/// Ends the reader of a deleted queue, and sends `basic.cancel` if the client supports it.
 pub(crate) fn queue_gone(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     let told = connection.with_client(|client| {
         let reader = client.readers.get(&number)?;

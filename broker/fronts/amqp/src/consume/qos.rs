@@ -14,7 +14,8 @@ use wire_amqp::{BasicQos, BasicQosOk};
 use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
 
-/// How long a `basic.consume` is waited for. Further changes on a channel that sent none apply at once.
+/// Time to wait for a `basic.consume` before resizing the running consumers. If none came, further changes on the channel apply
+/// immediately.
 const CONSUME_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) fn set(
@@ -49,7 +50,7 @@ pub(crate) fn set(
     Ok(())
 }
 
-/// Gives running consumers their channel's prefetch, where that is due.
+/// Applies each channel's prefetch to its running consumers, if that is due.
 pub(crate) fn resize_consumers(connection: &Connection) {
     let most = connection.local.front.config.load().max_prefetch;
     connection.with_client(|client| {

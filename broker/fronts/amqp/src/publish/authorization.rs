@@ -1,4 +1,4 @@
-//! Applies the shared [`permissions`] and the account's limits to publishes, and words their refusals.
+//! Applies the shared [`permissions`] and the account's limits to publishes, and formats their refusals.
 
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
@@ -32,7 +32,7 @@ pub(crate) fn of_publish(connection: &Connection, content: &Content) -> Result<(
     })
 }
 
-/// Whether `allow_responses` permits the message. Uses up a response.
+/// Whether `allow_responses` permits the message. Consumes one of the allowed responses.
 pub(crate) fn admit_response(conn: &Conn, content: &Content) -> bool {
     let subject = match &*content.exchange {
         "" => Some(subject_of(&String::from_utf8_lossy(&content.key)).into_bytes()),

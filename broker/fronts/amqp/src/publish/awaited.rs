@@ -1,16 +1,17 @@
-//! What clients wait for: a publish is confirmed when all its queues have it, a transaction when all that it holds is done.
+//! Tracks pending outcomes. A publish is confirmed when all its queues have stored it, and a transaction when all its operations
+//! are done.
 
 use std::collections::HashMap;
 
-/// Publishes without an outcome, at most; then the client is not read from.
+/// Maximum number of publishes without an outcome. At the limit, the socket is not read.
 const MAX_AWAITED: usize = 16_384;
-/// Bytes of them, about.
+/// The same limit for their approximate total size.
 const MAX_AWAITED_BYTES: usize = 16 << 20;
 
-/// What is done when all answers have come.
+/// The operation that completes once all its outcomes have arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaiting {
-    /// The publish that its channel counts by this number.
+    /// A publish, with its sequence number on the channel.
     Confirm(u64),
     Commit,
 }
@@ -22,12 +23,12 @@ pub(crate) struct Done {
     pub(crate) is_failed: bool,
 }
 
-/// All of a connection's, by numbers that are never used again: an answer may come when its channel is gone.
+/// A connection's pending operations. IDs are never reused, because an outcome can arrive after its channel has closed.
 #[derive(Default)]
 pub(crate) struct Awaited {
     open: HashMap<u64, Open, foldhash::fast::RandomState>,
     bytes: usize,
-    /// Transactions that are being committed.
+    /// Number of transactions being committed.
     commits: usize,
     last: u64,
 }
@@ -35,12 +36,12 @@ pub(crate) struct Awaited {
 struct Open {
     done: Done,
     bytes: usize,
-    /// Answers that are still to come.
+    /// Number of outcomes still expected.
     left: usize,
 }
 
 impl Awaited {
-    /// `parts` answers will come under the number that this gives.
+    /// Registers an operation that needs `parts` outcomes, and returns its ID.
     pub(crate) fn expect(&mut self, channel: u16, what: Awaiting, (parts, bytes): (usize, usize)) -> u64 {
         self.last += 1;
         self.bytes += bytes;
@@ -59,7 +60,7 @@ impl Awaited {
         self.last
     }
 
-    /// An answer has come; `Some`: it was the last one.
+    /// Records an outcome. Returns the completed operation if it was the last.
     pub(crate) fn answered(&mut self, number: u64, is_failed: bool) -> Option<Done> {
         let open = self.open.get_mut(&number)?;
         open.done.is_failed |= is_failed;
@@ -77,7 +78,7 @@ impl Awaited {
         self.commits -= usize::from(open.done.what == Awaiting::Commit);
     }
 
-    /// Nobody waits on this channel any more.
+    /// Drops the pending operations of a closed channel.
     pub(crate) fn forget(&mut self, channel: u16) {
         let gone: Vec<u64> = self
             .open
@@ -97,7 +98,7 @@ impl Awaited {
         self.open.len()
     }
 
-    /// The client's next frames have to wait.
+    /// Whether the connection's next frames must wait.
     pub(crate) fn holds_up(&self) -> bool {
         self.commits > 0 || self.open.len() >= MAX_AWAITED || self.bytes >= MAX_AWAITED_BYTES
     }

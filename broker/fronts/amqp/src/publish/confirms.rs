@@ -1,4 +1,4 @@
-//! Confirms of a channel: each publish has a number, and is acknowledged or refused by it, once.
+//! Publisher confirms of one channel. Each publish has a sequence number, and is acked or nacked exactly once.
 
 use std::collections::BTreeSet;
 
@@ -7,22 +7,21 @@ use wire_amqp::{BasicAck, BasicNack, encode};
 #[derive(Default)]
 pub(crate) struct Confirms {
     last: u64,
-    /// Without an outcome.
+    /// Publishes without an outcome.
     open: BTreeSet<u64>,
-    /// What the client is to be told.
+    /// Publishes whose ack or nack has not been sent yet.
     stored: Vec<u64>,
     failed: Vec<u64>,
 }
 
 impl Confirms {
-    /// The number of the next publish.
+    /// Registers a publish and returns its sequence number.
     pub(crate) fn next(&mut self) -> u64 {
         self.last += 1;
         self.open.insert(self.last);
         self.last
     }
 
-    /// Publishes whose outcome is not known yet.
     pub(crate) fn open_count(&self) -> usize {
         self.open.len()
     }
@@ -36,7 +35,7 @@ impl Confirms {
         }
     }
 
-    /// Writes what the client has not been told: as few frames as it takes.
+    /// Writes the unsent acks and nacks in as few frames as possible.
     pub(crate) fn write(&mut self, out: &mut Vec<u8>, channel: u16) {
         for delivery_tag in self.failed.drain(..) {
             let nack = BasicNack {
@@ -47,7 +46,7 @@ impl Confirms {
             encode::method(out, channel, nack);
         }
         self.stored.sort_unstable();
-        // All before the first one that is open are done, and those that failed were told.
+        // One `multiple` ack covers everything before the first pending publish, since the failures have already been nacked.
         let first_open = self.open.first().copied().unwrap_or(u64::MAX);
         let below = self.stored.partition_point(|&number| number < first_open);
         let (together, single) = self.stored.split_at(below);

@@ -1,5 +1,5 @@
-//! Exchanges of the type `x-delayed-message`: a message whose header `x-delay` says so waits in a queue of the broker's own, and goes to
-//! other queues when it is due.
+//! Exchanges of type `x-delayed-message`. A message with an `x-delay` header waits in an internal queue, and is routed when it
+//! is due.
 
 use std::rc::Rc;
 
@@ -12,10 +12,10 @@ use crate::error::Refusal;
 use crate::publish::{self, Content};
 use crate::session::queue::{self, task};
 
-/// As with RabbitMQ, whose timers take no more: those that say something else do not wait.
+/// The largest delay, as in RabbitMQ. Messages with a value out of range are not delayed.
 const MAX_MS: i64 = u32::MAX as i64;
 
-/// How long a message is to wait.
+/// The delay in the message's `x-delay` header, if it is valid.
 pub(crate) fn delay_ms(content: &Content) -> Option<u64> {
     let properties = Properties::parse(&content.properties).ok()?;
     let delay = properties.headers?.get(DELAY)?;
@@ -28,7 +28,7 @@ pub(crate) fn delay_ms(content: &Content) -> Option<u64> {
         .filter(|_| (1..=MAX_MS).contains(&delay_ms))
 }
 
-/// The message is safe when it waits.
+/// Publishes the message to the internal queue for its delay. It is confirmed once stored there.
 pub(crate) fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,

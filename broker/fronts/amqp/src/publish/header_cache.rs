@@ -1,10 +1,10 @@
-//! What was made of the headers of the last message: most messages of a client differ from the one before in their bodies alone.
+//! Caches the most recent header conversion, since consecutive messages usually differ only in their bodies.
 
 use std::rc::Rc;
 
 use mainstem_message::amqp::{Place, Stored, encode};
 
-/// The last header block that was written.
+/// The header block most recently encoded for a publish.
 #[derive(Default)]
 pub(crate) struct Written(Option<Block>);
 
@@ -15,7 +15,7 @@ struct Block {
 }
 
 impl Written {
-    /// As [`encode`].
+    /// A cached [`encode`].
     pub(crate) fn block(&mut self, place: Place<'_>, raw: &[u8]) -> Rc<[u8]> {
         let last = self.0.as_ref().filter(|last| {
             let of_last = last.place.as_ref().map(|(exchange, key)| (&**exchange, &**key));
@@ -34,7 +34,7 @@ impl Written {
     }
 }
 
-/// The last header block that was read.
+/// The header block most recently decoded for a delivery.
 #[derive(Default)]
 pub(crate) struct Read {
     queue: Box<str>,
@@ -43,7 +43,7 @@ pub(crate) struct Read {
 }
 
 impl Read {
-    /// As [`Stored::read`].
+    /// A cached [`Stored::read`].
     pub(crate) fn stored(&mut self, block: &[u8], queue: &str) -> Rc<Stored> {
         let is_last = *self.queue == *queue && *self.block == *block;
         if let Some(stored) = self.stored.as_ref().filter(|_| is_last) {

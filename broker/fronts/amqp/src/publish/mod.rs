@@ -1,4 +1,4 @@
-//! `basic.publish`: a message comes in frames, and goes to the queues that its exchange and its key lead to.
+//! `basic.publish`: assembles a message from its frames, and sends it to the queues that its exchange and routing key select.
 
 pub(crate) mod authorization;
 pub(crate) mod awaited;
@@ -35,49 +35,49 @@ pub(crate) const METHOD: MethodId = MethodId {
     method: 40,
 };
 
-/// Of the longest messages and transactions, so many may be on their way in on one connection.
+/// A connection may buffer this many maximum-size messages and transactions at once.
 const HELD_AT_ONCE: usize = 4;
 const LITTLE_BYTES: usize = 32 << 10;
 
-/// How often a publisher that is held back looks again.
+/// Interval at which a stalled publisher rechecks a full queue.
 const STALL_CHECK: Duration = Duration::from_millis(1);
 
-/// A message.
+/// A message being published.
 #[derive(Default)]
 pub(crate) struct Content {
     pub(crate) exchange: Box<str>,
     pub(crate) key: Box<[u8]>,
-    /// Those in its headers.
+    /// Additional routing keys from the `CC` and `BCC` headers.
     pub(crate) more_keys: Vec<Box<[u8]>>,
-    /// How many of them are from `CC`, which come before those from `BCC`.
+    /// Number of `more_keys` that come from `CC`. They precede those from `BCC`.
     cc_count: usize,
     pub(crate) is_mandatory: bool,
-    /// Set if it reaches `amq.topic`.
+    /// Set if the message reaches `amq.topic`.
     pub(crate) subjects: Subjects,
-    /// One of them has a subscriber or a destination.
+    /// Whether one of `subjects` has a subscriber or a destination.
     pub(crate) has_receiver: bool,
-    /// Who is said to have sent it.
+    /// The `user-id` property.
     user: Option<Box<[u8]>>,
-    /// Its properties have headers of their own.
+    /// Whether the properties include a headers table.
     pub(crate) has_headers: bool,
-    /// It was admitted by `allow_responses`.
+    /// Whether `allow_responses` admitted the message.
     pub(crate) is_response: bool,
-    /// As they came.
+    /// The encoded properties.
     pub(crate) properties: Vec<u8>,
     priority: u8,
-    /// How long it is to wait before its exchange sends it to queues.
+    /// The delay before its exchange routes it to queues.
     pub(crate) delay_ms: Option<u64>,
     body_bytes: usize,
     pub(crate) body: Vec<u8>,
 }
 
 impl Content {
-    /// How many outcomes its acknowledgement waits for.
+    /// The number of outcomes that its confirm or commit waits for.
     pub(crate) fn parts(&self, queues: &[StreamRef]) -> usize {
         queues.len() + self.subjects.count()
     }
 
-    /// With the part of the body that is still to come.
+    /// The message's size, including the part of the body that has not arrived yet.
     pub(crate) fn whole_bytes(&self) -> usize {
         self.key.len() + self.properties.len() + self.body_bytes
     }
@@ -93,7 +93,7 @@ impl Content {
     }
 }
 
-/// The message's frames follow.
+/// Handles `basic.publish`. The header and body frames follow.
 pub(crate) fn begin(connection: &Connection, number: u16, publish: &BasicPublish<'_>) -> Result<(), Refusal> {
     if publish.immediate {
         return Err(Refusal::not_implemented("immediate=true"));
@@ -147,7 +147,8 @@ pub(crate) fn header(
     })
 }
 
-/// Channels could hold a message and a transaction each, all at once. Those with little are not looked at.
+/// Limits the total buffered by a connection, since every channel could hold a message and a transaction. Skipped while the
+/// channel holds at most `SMALL_MESSAGE_BYTES`.
 fn check_held(connection: &Connection, number: u16, len: usize) -> Result<(), Refusal> {
     let config = connection.local.front.config.load();
     let most = HELD_AT_ONCE * (config.max_message_bytes + config.max_transaction_bytes);
@@ -178,7 +179,7 @@ pub(crate) fn body(
     })
 }
 
-/// Takes in a frame, and publishes the message if it was the last one.
+/// Applies a content frame, and publishes the message if it is now complete.
 fn take_in(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -200,7 +201,7 @@ fn take_in(
     }
 }
 
-/// Who says whose message it is has to be that user.
+/// Checks that the `user-id` property, if set, names the authenticated user.
 fn check_user(connection: &Connection, content: &Content) -> Result<(), Refusal> {
     let Some(named) = &content.user else {
         return Ok(());
@@ -217,7 +218,7 @@ fn check_user(connection: &Connection, content: &Content) -> Result<(), Refusal>
     }
 }
 
-/// It is known which queues get the message.
+/// Continues after routing: adds the message to the open transaction, or sends it and registers its confirm.
 pub(crate) fn routed(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -263,7 +264,7 @@ pub(crate) fn routed(
         awaited.and_then(Result::ok),
     );
     if let Some(Err(publish)) = awaited {
-        // No queue is to have it, and it was returned if it had to be.
+        // The message has no destination, so confirm it now, after any `basic.return`.
         connection.with_client(|client| {
             if let Some(channel) = client.channels.get_mut(&number)
                 && let Mode::Confirm(confirms) = &mut channel.mode
@@ -275,7 +276,7 @@ pub(crate) fn routed(
     Ok(())
 }
 
-/// What a message takes besides itself, for those of its queues that can not share it.
+/// The extra bytes needed for queues that must store their own copy of the message.
 fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]) -> usize {
     let Some(store) = connection.local.front.store().filter(|_| queues.len() > 1) else {
         return 0;
@@ -294,7 +295,8 @@ pub(crate) fn check_copied(bytes: usize) -> Result<(), Refusal> {
     }
 }
 
-/// Hands a message to its queues, whose answers come under `awaited`. Without any it goes back, if it is mandatory.
+/// Submits a message to its queues, whose outcomes are counted under `awaited`. An unroutable message is returned if it is
+/// mandatory.
 pub(crate) fn send(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -417,7 +419,7 @@ pub(crate) fn send(
     }
 }
 
-/// No queue takes a message whose sender wants to know that.
+/// Sends `basic.return` for an unroutable mandatory message.
 fn give_back(connection: &Connection, conn: &Rc<Conn>, number: u16, content: &Content) {
     let max_frame_bytes = connection.with_client(|client| client.max_frame_bytes);
     let carrier = BasicReturn {

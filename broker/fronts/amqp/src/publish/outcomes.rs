@@ -1,4 +1,4 @@
-//! What streams have to say of publishes, and what comes of it for those who wait.
+//! Turns the outcomes of stream publishes into confirms and transaction results.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::publish::awaited::Awaiting;
 use crate::session::channel::{self, Mode};
 use crate::session::transactions;
 
-/// As [`Outlet::published`](mainstem_streams::Outlet::published), for publishes of this front.
+/// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published) for this frontend's publishes.
 pub fn published(node: &Arc<Node>, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
     tell_workers(node, outcomes, tell);
 }
@@ -45,7 +45,7 @@ fn tell(told: Vec<Outcome>) {
     }
 }
 
-/// An answer to something that a client waits for has come.
+/// Records one outcome of a pending publish or commit, and completes it if that was the last.
 pub(crate) fn answered(connection: &Connection, conn: &Rc<Conn>, number: u64, is_failed: bool) {
     let done = connection.with_client(|client| {
         let done = client.awaited.answered(number, is_failed)?;

@@ -1,4 +1,4 @@
-//! Direct reply-to: a client that asks gets the answer on its channel, without a queue.
+//! Direct reply-to: a requester receives responses on its channel, without a queue.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::publish::authorization;
 use crate::publish::{self, Content};
 use crate::session::channel::Mode;
 
-/// Whoever consumes from this gets answers, and asks for them by the same name in `reply-to`.
+/// The pseudo-queue that a requester consumes from, and names in `reply-to`.
 pub(crate) const NAME: &str = "amq.rabbitmq.reply-to";
 
 fn subject_of(place: &str) -> String {
@@ -43,7 +43,7 @@ pub(crate) fn consume(
     if has_one.flatten().unwrap_or_default() {
         return Err(Refusal::precondition("reply consumer already set"));
     }
-    // Knowing the address permits answering, so it must not follow from that of another channel.
+    // Knowing the address permits replying, so it must not be derivable from another channel's.
     let subject = subject_of(&format!("{:x}.{}.{number}", rand::random::<u64>(), conn.id()));
     let id = Id::Replies(number).write();
     let worker = &connection.local.worker;
@@ -58,7 +58,7 @@ pub(crate) fn consume(
     Ok(())
 }
 
-/// The client cancels a consumer that reads no queue.
+/// Cancels the channel's reply consumer if it has this tag.
 pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, tag: &str) {
     let is_it = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
@@ -69,14 +69,14 @@ pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, tag:
     }
 }
 
-/// The channel gets no answers any more.
+/// Removes the channel's reply subscription.
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u16) {
     if let Some(subscription) = conn.subscription(&Id::Replies(number).write()) {
         connection.local.worker.unsubscribe(&subscription);
     }
 }
 
-/// Whoever gets a question that wants a direct answer is told where that goes.
+/// Replaces the pseudo-queue in `reply-to` with the address of the channel's reply inbox.
 pub(crate) fn name_sender(conn: &Rc<Conn>, number: u16, content: &mut Content) -> Result<(), Refusal> {
     let mut properties = Properties::parse(&content.properties).unwrap_or_default();
     if properties.reply_to != Some(ShortBytes(NAME.as_bytes())) {
@@ -112,7 +112,7 @@ fn place_of(key: &[u8]) -> Option<&str> {
         .ok()?
         .strip_prefix(NAME)?
         .strip_prefix('.')?;
-    // It becomes a part of a subject.
+    // Validate it strictly, because it becomes part of a subject.
     let is_one =
         place.split('.').count() == 3 && place.bytes().all(|byte| byte == b'.' || byte.is_ascii_hexdigit());
     is_one.then_some(place)
@@ -126,12 +126,12 @@ pub(crate) fn exists(account: &Account, name: &str) -> bool {
             .is_some_and(|place| account.has_named_interest(subject_of(place).as_bytes()))
 }
 
-/// The routing key is that of an answer.
+/// Whether the routing key is a direct reply-to address.
 pub(crate) fn is_reply(key: &[u8]) -> bool {
     place_of(key).is_some()
 }
 
-/// Sends an answer to whoever waits for it.
+/// Publishes a response to the requester's inbox.
 pub(crate) fn answer(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -171,7 +171,7 @@ pub(crate) fn answer(
     Ok(())
 }
 
-/// Answers came for a channel.
+/// Writes the responses that arrived for a channel.
 pub(crate) fn arrive(connection: &Connection, run: &Run<'_>, number: u16, out: &mut Vec<u8>) -> Picked {
     let Ok(mut session) = connection.session.try_borrow_mut() else {
         return Picked::Written(0);

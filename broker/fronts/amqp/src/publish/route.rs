@@ -1,4 +1,4 @@
-//! Which queues a message goes to.
+//! Routes a message to its queues.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::publish::{self, Content};
 use crate::publish::{authorization, delayed, replies, topic};
 use crate::session::queue::{self, task};
 
-/// Headers with more routing keys; the second one is for nobody's eyes.
+/// Headers with additional routing keys. `BCC` is removed before delivery.
 const CC: &str = "CC";
 const BCC: &str = "BCC";
-/// Their total size, with one extra byte for each: every key is routed separately.
+/// Limit on the total size of those keys. Each counts one extra byte, since every key is routed separately.
 const MAX_MORE_KEYS_BYTES: usize = 16 << 10;
 
-/// Finds the queues of a message, and goes on with [`publish::routed`].
+/// Finds the queues of a message, and continues with [`publish::on_routed`].
 pub(crate) fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -51,7 +51,7 @@ pub(crate) fn publish(
     }
     let work = async move {
         if wants_5 {
-            // Without it, the further keys are not stored.
+            // Without format 5, the `CC` and `BCC` keys are not stored.
             let _ = store.streams.level_5().await;
         }
         if !needs_4 {
@@ -218,7 +218,7 @@ fn by_exchange(
                 move |connection, conn, (content, found)| to_queues(connection, conn, number, content, found),
             )
         }
-        // It was cut off, and routes again when it knows what has changed.
+        // This node's topology may be stale after a partition. Refresh it and route again.
         Err(mainstem_exchanges::Refusal::Stale) => {
             let topology = Arc::clone(topology);
             let work = async move {
@@ -234,7 +234,7 @@ fn by_exchange(
     }
 }
 
-/// The message goes to all of these queues that are there.
+/// Sends the message to those of the named queues that exist.
 fn to_queues(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -253,16 +253,16 @@ fn to_queues(
     }
     queues.sort_unstable_by_key(StreamRef::id);
     queues.dedup_by_key(|queue| queue.id());
-    // Another node may have made it just now.
+    // In a cluster, another node may have just created a missing queue.
     missing.retain(|_| store.streams.is_clustered());
-    // The first message that is written once for several queues changes the format of the log.
+    // Storing one message for several queues needs format 2, which the first such message activates.
     let steps_up = queues.len() + missing.len() > 1 && store.streams.try_level_2().is_none();
     if missing.is_empty() && !steps_up {
         return topic::find_receivers(connection, conn, number, content, queues);
     }
     let work = async move {
         if steps_up {
-            // Without it each queue gets a copy.
+            // Without format 2, each queue gets its own copy.
             let _ = store.streams.level_2().await;
         }
         for stream in &missing {

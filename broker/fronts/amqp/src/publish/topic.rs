@@ -24,7 +24,7 @@ pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
 }
 
 async fn find_receiver(routes: &Arc<Routes>, content: &Content) -> Result<bool, Refusal> {
-    // A topic with a schema takes a message by its content.
+    // A Kafka topic with a schema accepts a message depending on its content.
     let headers = mainstem_message::amqp::encode(None, &content.properties);
     let messages: Vec<_> = content.subjects.messages().collect();
     for message in messages {
@@ -46,7 +46,7 @@ async fn find_receiver(routes: &Arc<Routes>, content: &Content) -> Result<bool, 
     Ok(false)
 }
 
-/// Finds out whether a message without queues has other receivers, and goes on with [`publish::routed`].
+/// Checks whether a message without queues has other receivers, and continues with [`publish::on_routed`].
 pub(crate) fn find_receivers(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -78,7 +78,8 @@ pub(crate) fn find_receivers(
     publish::routed(connection, conn, number, content, queues)
 }
 
-/// Publishes to everything but the message's `queues`. Returns whether it is being stored; `None` if that is forbidden.
+/// Publishes to all receivers except the message's `queues`. Returns whether the message is being stored, or `None` if the
+/// publish is forbidden.
 pub(crate) fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,

@@ -1,4 +1,4 @@
-//! Channels: conversations of one connection that know nothing of each other.
+//! Channels: independent sessions multiplexed on one connection.
 
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
@@ -23,31 +23,31 @@ use crate::session::transactions::Transaction;
 #[derive(Default)]
 pub(crate) struct Channel {
     expected: Expected,
-    /// A message whose frames are coming.
+    /// The message whose frames are being received.
     pub(crate) content: Option<Content>,
-    /// The client was told that it ends: what it says before it has read that is of no meaning.
+    /// Whether the broker has sent `channel.close`. Frames are ignored until the client confirms it.
     is_closing: bool,
     pub(crate) mode: Mode,
-    /// For consumers that begin from now on; 0: no limit.
+    /// The prefetch count for new consumers. 0 means unlimited.
     pub(crate) prefetch: u32,
-    /// From then on it applies to running consumers too.
+    /// The time from which `prefetch` also applies to running consumers.
     pub(crate) resize_at: Option<Instant>,
-    /// For all consumers together; 0: no limit.
+    /// The prefetch count shared by all of the channel's consumers. 0 means unlimited.
     pub(crate) whole_prefetch: u32,
     pub(crate) last_tag: u64,
-    /// What the client has not acknowledged: the reader that it came by, and its number there.
+    /// Unacknowledged deliveries by tag: the reader, and the delivery's number in that reader.
     pub(crate) unacked: BTreeMap<u64, (u32, u64)>,
-    /// Readers by what the client calls its consumers.
+    /// Readers by consumer tag.
     pub(crate) consumers: HashMap<Box<str>, u32>,
-    /// Those of `basic.get`, by their queues, and whether they take acknowledgements.
+    /// Readers for `basic.get`, by queue and `no_ack`.
     pub(crate) getters: HashMap<(Box<str>, bool), u32>,
-    /// What the client calls the consumer that gets answers to its requests.
+    /// The tag of the direct reply-to consumer.
     pub(crate) replies: Option<Box<str>>,
-    /// The queue that an empty name stands for.
+    /// The last declared queue, which an empty queue name refers to.
     pub(crate) last_queue: Box<str>,
 }
 
-/// What becomes of publishes.
+/// Whether the channel uses publisher confirms, transactions, or neither.
 #[derive(Default)]
 pub(crate) enum Mode {
     #[default]
@@ -57,12 +57,12 @@ pub(crate) enum Mode {
 }
 
 impl Channel {
-    /// The client may have another message that it does not acknowledge at once.
+    /// Whether the shared prefetch allows another unacknowledged delivery.
     pub(crate) fn has_room(&self) -> bool {
         self.room() > 0
     }
 
-    /// Messages that its consumers may still get, all together.
+    /// Number of further deliveries that the shared prefetch allows.
     pub(crate) fn room(&self) -> usize {
         match self.whole_prefetch {
             0 => usize::MAX,
@@ -79,7 +79,7 @@ impl Channel {
                 .map_or(0, |content| content.whole_bytes().saturating_sub(content.bytes()))
     }
 
-    /// Bytes of messages that wait here: for their frames, or for a commit.
+    /// Size of the partly received message and the open transaction.
     pub(crate) fn held_bytes(&self) -> usize {
         let coming = self.content.as_ref().map_or(0, Content::whole_bytes);
         match &self.mode {
@@ -89,7 +89,7 @@ impl Channel {
     }
 }
 
-/// What a frame is on its channel.
+/// The meaning of a frame, given its channel's state.
 #[expect(
     clippy::large_enum_variant,
     reason = "there is one at a time, and not for long"
@@ -97,9 +97,9 @@ impl Channel {
 enum Turn<'a> {
     Part(Part<'a>),
     Open,
-    /// The client has read that the channel ended.
+    /// The client confirmed the broker's `channel.close`.
     Ended,
-    /// It closed the channel itself, which ends for an error at the same time.
+    /// The client's `channel.close` crossed the broker's.
     BothEnd,
     Nothing,
 }
@@ -138,7 +138,7 @@ fn turn<'a>(channel: Option<&mut Channel>, frame: &Frame<'a>) -> Result<Turn<'a>
     let Some(channel) = channel else {
         return match Expected::Method.read(frame)? {
             Part::Method(Method::ChannelOpen(_)) => Ok(Turn::Open),
-            // Answers to what ended at both sides at once.
+            // A late confirmation after both sides closed the channel at once.
             Part::Method(Method::ChannelCloseOk(_)) => Ok(Turn::Nothing),
             Part::Method(method) => {
                 let refusal = Refusal::new(ReplyCode::CHANNEL_ERROR, "expected 'channel.open'");
@@ -194,14 +194,14 @@ pub(crate) fn flow(
     Ok(())
 }
 
-/// The client is done with a channel.
+/// Handles `channel.close`.
 pub(crate) fn close(connection: &Connection, conn: &Rc<Conn>, number: u16) {
     leave(connection, conn, number);
     connection.with_client(|client| client.channels.remove(&number));
     say(connection, conn, number, ChannelCloseOk {});
 }
 
-/// Something can not be done: that ends the channel, or the connection.
+/// Closes the channel, or returns a connection error, depending on the refusal's code.
 pub(crate) fn refuse(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -238,7 +238,7 @@ pub(crate) fn refuse(
     Ok(())
 }
 
-/// Others get what the client had of this channel, and nobody waits on it any more.
+/// Requeues the channel's unacknowledged messages, ends its readers and drops its pending operations.
 fn leave(connection: &Connection, conn: &Rc<Conn>, number: u16) {
     let readers = connection.with_client(|client| {
         client.awaited.forget(number);
@@ -246,7 +246,7 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, number: u16) {
         if let Some(channel) = client.channels.get_mut(&number)
             && let Mode::Confirm(confirms) = &mut channel.mode
         {
-            // What is known is said before the end.
+            // Send the known confirms before the channel closes.
             confirms.write(&mut out, number);
         }
         let of_channel = client
@@ -266,7 +266,7 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, number: u16) {
     }
 }
 
-/// Tells clients which of their publishes are stored.
+/// Sends the due publisher confirms of all channels.
 pub(crate) fn confirm(connection: &Connection, conn: &Rc<Conn>) {
     let told = connection.with_client(|client| {
         let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! A client whose connection is open, and what it has.
+//! The state of an open connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,28 +16,28 @@ use crate::session::channel::Channel;
 
 pub(crate) struct Client {
     pub(crate) principal: Connected,
-    /// As the client calls its account.
+    /// The virtual host name that the client used for its account.
     pub(crate) vhost: Box<str>,
     pub(crate) max_frame_bytes: usize,
     pub(crate) max_channels: u16,
-    /// It knows that consumers can be cancelled by the broker.
+    /// Whether the client supports `consumer_cancel_notify`.
     pub(crate) hears_cancel: bool,
-    /// It knows that it can be told to wait.
+    /// Whether the client supports `connection.blocked`.
     pub(crate) hears_blocked: bool,
     pub(crate) channels: BTreeMap<u16, Channel>,
-    /// Of all channels, by numbers of their own.
+    /// The readers of all channels, by connection-wide number.
     pub(crate) readers: Readers<Reader>,
-    /// Publishes and transactions whose outcome is to come.
+    /// Publishes and transactions that wait for their outcomes.
     pub(crate) awaited: Awaited,
     pub(crate) getting: Option<Getting>,
-    /// Its account's exchanges, once it has used one.
+    /// The account's exchanges, cached on first use.
     pub(crate) topology: Option<Arc<Topology>>,
     pub(crate) routes: Option<Arc<Routes>>,
-    /// Queues that go with the connection.
+    /// Exclusive queues, which are deleted with the connection.
     pub(crate) exclusive: Vec<Box<str>>,
 }
 
-/// What both sides agreed on before the client chose its virtual host.
+/// The parameters negotiated before `connection.open`.
 #[derive(Clone)]
 pub(crate) struct Tuned {
     pub(crate) principal: Principal,
@@ -67,7 +67,7 @@ impl Client {
         }
     }
 
-    /// Its next frames have to wait.
+    /// Whether the connection's next frames must wait.
     pub(crate) fn is_busy(&self) -> bool {
         self.getting.is_some() || self.awaited.holds_up()
     }

@@ -1,4 +1,4 @@
-//! Exchanges and bindings: what clients declare. Where messages go by them: [`crate::publish::route`].
+//! Declares and deletes exchanges and bindings. Routing is in [`crate::publish::route`].
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
 use crate::session::queue::{self, task};
 
-/// Changes exchanges or bindings, and answers when every node routes by that.
+/// Runs a change to exchanges or bindings, and sends `response` once every node routes by it.
 fn change<W>(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -68,7 +68,7 @@ pub(crate) fn declare(
     let work = async move |store: Arc<Backend>, asker: Asker| {
         let topology = topology(&store, asker.account()).await?;
         if topology.exchange(&name).is_ok_and(|known| known.auto_delete) {
-            // Its last binding may be going with a queue.
+            // Its last binding may belong to a queue that is being deleted.
             store.queues.departures.wait(asker.account(), None).await;
             self::topology(&store, asker.account()).await?;
         }
@@ -111,14 +111,14 @@ pub(crate) fn delete(
     change(connection, conn, (number, method), work, answer)
 }
 
-/// A binding that is to be, or to be no more.
+/// A binding to add or remove.
 struct Wanted {
     source: Box<str>,
     destination: Box<str>,
     leads_to_exchange: bool,
     key: Box<[u8]>,
     arguments: Box<[u8]>,
-    /// It is to be.
+    /// True to add the binding, false to remove it.
     is_made: bool,
 }
 
@@ -179,7 +179,7 @@ impl Wanted {
     }
 }
 
-/// An empty key with an empty name is that of the last queue.
+/// The binding key. If both the queue name and the key are empty, it is the name of the last declared queue.
 fn key_of(connection: &Connection, number: u16, queue: &str, key: &[u8]) -> Box<[u8]> {
     let last = || connection.with_client(|client| Some(client.channels.get(&number)?.last_queue.clone()));
     match (queue, key) {
@@ -263,7 +263,7 @@ pub(crate) fn unbind_exchange(
     wanted.run(connection, conn, (number, method), answer)
 }
 
-/// What is wrong with a declaration.
+/// RabbitMQ's error for an invalid exchange type or an inequivalent redeclaration, if `error` is one.
 fn differs(
     error: &QueueError,
     vhost: &str,

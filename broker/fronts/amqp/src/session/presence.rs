@@ -1,5 +1,6 @@
-//! Who is there, for all nodes to see: the owners of exclusive queues, and consumers that read a queue alone.
-//! Each listens at a subject to which nobody publishes.
+//! Makes the owners of exclusive queues, and exclusive consumers, visible to all nodes.
+//!
+//! Each subscribes to a subject that is never published to, so that the cluster's interest shows whether it is connected.
 
 use std::rc::Rc;
 
@@ -16,17 +17,17 @@ fn of_sole_reader(queue: &str) -> String {
     format!("$AMQP.sole.{}", subject_of(queue))
 }
 
-/// Somebody reads the queue, and nobody else may.
+/// Whether the queue has an exclusive consumer.
 pub(crate) fn has_sole_reader(account: &Account, queue: &str) -> bool {
     account.has_named_interest(of_sole_reader(queue).as_bytes())
 }
 
-/// The client has exclusive queues from now on.
+/// Announces the connection as an owner of exclusive queues.
 pub(crate) fn own(connection: &Connection, conn: &Rc<Conn>, owner: &str) -> Result<(), Refusal> {
     listen(connection, conn, &owner_subject(owner), Id::Owner)
 }
 
-/// The consumer is the only one of its queue.
+/// Announces the reader as its queue's exclusive consumer.
 pub(crate) fn read_alone(
     connection: &Connection,
     conn: &Rc<Conn>,

@@ -1,4 +1,4 @@
-//! `queue.declare` and what else is done with whole queues.
+//! `queue.declare`, `queue.delete` and `queue.purge`.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use crate::publish::replies;
 use crate::session::client::Client;
 use crate::session::{channel, presence};
 
-/// Names that are the broker's to give.
+/// Prefix of names that only the broker may assign.
 const RESERVED: &str = "amq.";
 
-/// The account of the client.
+/// The name of the client's account.
 pub(crate) fn account(connection: &Connection) -> Box<str> {
     let account = connection.with_client(|client| client.principal.account().name.as_str().into());
     account.unwrap_or_default()
@@ -40,7 +40,8 @@ pub(crate) fn requester(connection: &Connection, conn: &Rc<Conn>) -> Result<Aske
     asker.ok_or_else(Refusal::not_open)
 }
 
-/// Does something where streams are, and goes on with what came of it. An error ends the channel.
+/// Runs `work` on the store's runtime while the connection is paused, then calls `then` with the result. An error closes the
+/// channel or the connection, depending on its code.
 pub(crate) fn task<T: Send + 'static>(
     connection: &Connection,
     (number, method): (u16, MethodId),
@@ -61,7 +62,7 @@ pub(crate) fn task<T: Send + 'static>(
     })
 }
 
-/// The queue that a method names: an empty name is the last one that the channel declared.
+/// Resolves a method's queue name. An empty one means the queue last declared on the channel.
 pub(crate) fn name_of(connection: &Connection, number: u16, name: &str) -> Result<Box<str>, Refusal> {
     if !name.is_empty() {
         return Ok(name.into());
@@ -156,7 +157,7 @@ pub(crate) fn declare(
     };
     let is_exclusive = declare.exclusive && is_made;
     if is_exclusive {
-        // Before it is there, so that nobody takes it for a lost one.
+        // Announce the owner before creating the queue, so that a sweep does not take it for an orphan.
         presence::own(connection, conn, &owner)?;
     }
     task(
@@ -186,7 +187,8 @@ pub(crate) fn declare(
     )
 }
 
-/// Exclusive queues may go before their connection, with their last consumer or when they expire. Now and then their names follow.
+/// Prunes the names of exclusive queues that were already auto-deleted or have expired. Runs only when the list is full, to
+/// amortize the cost.
 fn forget_gone(connection: &Connection, client: &mut Client) {
     let is_due = client.exclusive.len() == client.exclusive.capacity();
     if let Some(store) = connection.local.front.store().filter(|_| is_due) {
@@ -197,7 +199,7 @@ fn forget_gone(connection: &Connection, client: &mut Client) {
     }
 }
 
-/// What a queue is to be told. Arguments that are no queue's business are the client's own.
+/// Extracts the known queue arguments. Others are ignored.
 fn arguments(table: &Table<'_>) -> Result<Arguments, Refusal> {
     let of_queue = table
         .iter()

@@ -1,4 +1,4 @@
-//! `tx`: what a channel publishes and acknowledges waits here, and is done when it commits.
+//! Transactions (`tx`): a channel's publishes and acknowledgements are buffered, and executed on commit.
 
 use std::rc::Rc;
 
@@ -22,25 +22,25 @@ pub(crate) const COMMIT: MethodId = MethodId {
     method: 20,
 };
 
-/// What an act takes besides its message, about.
+/// Approximate overhead of a buffered operation, excluding its message.
 const ACT_BYTES: usize = 128;
 
 #[derive(Default)]
 pub(crate) struct Transaction {
     acts: Vec<Act>,
     bytes: usize,
-    /// What its commit will copy.
+    /// Bytes that the commit will copy for queues that cannot share a message.
     copied_bytes: usize,
 }
 
 enum Act {
     Publish(Content, Vec<StreamRef>),
-    /// A message that the client had by this tag.
+    /// Settles a delivery: its tag, its reader and number, and the kind of acknowledgement.
     Answer(u64, (u32, u64), AckKind),
 }
 
 impl Transaction {
-    /// What it holds, about.
+    /// Approximate size of the buffered operations.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -96,7 +96,7 @@ pub(crate) fn select(connection: &Connection, conn: &Rc<Conn>, number: u16) -> R
     Ok(())
 }
 
-/// What the channel's transaction held; the next one begins.
+/// Takes the channel's buffered operations, which starts a new transaction.
 fn take(connection: &Connection, number: u16) -> Result<Vec<Act>, Refusal> {
     let acts = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
@@ -113,7 +113,7 @@ pub(crate) fn rollback(connection: &Connection, conn: &Rc<Conn>, number: u16) ->
     let acts = take(connection, number)?;
     connection.with_client(|client| {
         if let Some(channel) = client.channels.get_mut(&number) {
-            // The client still has what it wanted to acknowledge.
+            // The deliveries become unacknowledged again.
             let answers = acts.into_iter().filter_map(|act| match act {
                 Act::Answer(tag, what, _) => Some((tag, what)),
                 Act::Publish(..) => None,
@@ -125,7 +125,7 @@ pub(crate) fn rollback(connection: &Connection, conn: &Rc<Conn>, number: u16) ->
     Ok(())
 }
 
-/// Does all of it. The answer comes when queues have all that is for them, and know what was acknowledged.
+/// Executes the transaction. `tx.commit-ok` is sent once all its publishes and acknowledgements are stored.
 pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), Refusal> {
     let acts = take(connection, number)?;
     // The configuration may have been reloaded since the publishes.

@@ -45,7 +45,7 @@ impl Client {
         self.queue(name, queue, false).await
     }
 
-    /// The counts of a queue that must exist.
+    /// Returns the counts of an existing queue, using a passive declare.
     pub async fn inspect_queue(&mut self, name: &str) -> Result<Counts> {
         self.queue(name, &Queue::default(), true).await
     }

@@ -91,7 +91,7 @@ pub(super) fn properties(of: &Properties<'_>) -> Value {
         .collect()
 }
 
-/// A header that is not text becomes its JSON text.
+/// Copies AMQP properties and headers into `message`. Non-text header values are converted to JSON text.
 pub fn describe(message: &mut Message, of: &Properties<'_>) {
     message.reply = of.reply_to.map(|to| text(to.0));
     for (name, value) in texts(of) {

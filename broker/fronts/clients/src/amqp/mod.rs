@@ -19,9 +19,9 @@ pub use self::json::{describe, table};
 use crate::link::{Link, WINDOW};
 use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, in_time, text};
 
-/// This channel is transactional, because only a commit confirms an acknowledgement.
+/// Channel for everything except publishing. It is transactional, because only a commit confirms an acknowledgement.
 const MAIN: u16 = 1;
-/// This one has publisher confirms.
+/// Channel for publishing, in confirm mode.
 const PUBLISHING: u16 = 2;
 
 #[derive(Clone, Copy, Default)]
@@ -42,7 +42,7 @@ pub struct Client {
 
 #[derive(Default)]
 struct State {
-    /// Methods that the broker has yet to answer.
+    /// Number of methods sent that still await a response.
     awaited: usize,
     frame_max: u32,
     published: u64,
@@ -190,8 +190,8 @@ impl Client {
         .await
     }
 
-    /// Takes the next message, which must be settled, on a client without consumers. Its properties also have `message_count`, and
-    /// `amqp`: all AMQP properties, with typed headers.
+    /// Fetches the next message with `basic.get`; it must be settled. Use it only on a client without consumers. The message's
+    /// properties also include `message_count`, and `amqp` with all AMQP properties and typed headers.
     pub async fn get(&mut self, queue: &str) -> Result<Option<Arc<Message>>> {
         self.state.has_fetched = false;
         self.call(
@@ -221,7 +221,7 @@ impl Client {
         .await
     }
 
-    /// Returns when the queues have committed the verdicts.
+    /// Acknowledges or rejects deliveries, and returns once the queues have committed that.
     pub async fn settle(&mut self, verdicts: &[(u64, Verdict)]) -> Result<()> {
         for &(delivery_tag, verdict) in verdicts {
             self.send(
@@ -243,7 +243,7 @@ impl Client {
         self.call(wire::TxCommit {}.into()).await
     }
 
-    /// Cancel safe.
+    /// Waits for the next message. Cancel safe.
     pub async fn next(&mut self) -> Result<Arc<Message>> {
         loop {
             match self.inbox.pop() {
@@ -283,7 +283,7 @@ impl Client {
         self.wait(u64::MAX).await
     }
 
-    /// Waits for all answers, and until at most `unconfirmed` publishes are in flight.
+    /// Waits for all pending responses, and until at most `unconfirmed` publishes are in flight.
     async fn wait(&mut self, unconfirmed: u64) -> Result<()> {
         in_time(async {
             while self.state.awaited > 0 || self.state.unconfirmed.len() as u64 > unconfirmed {
@@ -391,7 +391,7 @@ fn refusal(code: u16, text: &str) -> Error {
         404 => Kind::NotFound,
         406 if reason.starts_with("message size") => Kind::TooLarge,
         406 if reason.starts_with("invalid") || reason.starts_with("unknown") => Kind::Invalid,
-        // Only settlements are committed, and some of them may have taken effect.
+        // Transactions contain only acknowledgements and rejections, and some of those may have taken effect.
         406 if reason == "partial tx completion" => Kind::Timeout,
         405 | 406 => Kind::Conflict,
         320 | 506 | 541 => Kind::Unavailable,

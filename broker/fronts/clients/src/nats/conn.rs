@@ -12,25 +12,26 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::{Inbox, Message, text};
 
-// The first bytes of subscription IDs.
+// First byte of a subscription ID, which identifies the subscription's purpose.
 pub(super) const LIVE: u8 = b'l';
 pub(super) const PULL: u8 = b'p';
 pub(super) const RESPONSE: u8 = b'r';
 
 pub(super) const NO_RESPONDERS: &str = "503";
 
-/// What the worker shares with the client.
+/// State shared between the client and its connection on the worker.
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) inbox: Inbox,
     pub(super) arrived: Notify,
-    /// By reply subject.
+    /// Pending requests by reply subject.
     pub(super) requests: Mutex<HashMap<Vec<u8>, Request>>,
 }
 
 pub(super) struct Request {
     pub(super) response: oneshot::Sender<Message>,
-    /// Subscribers see the reply subject of a JetStream publish too, and their responses are ignored.
+    /// Accept only a PubAck or a status. Subscribers also see the reply subject of a JetStream publish, and their responses are
+    /// ignored.
     pub(super) expects_pub_ack: bool,
 }
 
@@ -71,7 +72,7 @@ impl ConnIo for Io {
             let message = decode(run, entry);
             match id {
                 [RESPONSE, .., b'*'] => self.respond(run.subject, message),
-                // A stored message arrives under its own subject.
+                // A stored message arrives under its original subject, so take the inbox from the subscription ID.
                 [RESPONSE, inbox @ ..] => self.respond(inbox, message),
                 [PULL, ..] => self.deliver(Message {
                     sequence: Some(0),

@@ -19,7 +19,7 @@ pub use self::publish::{Pending, Publish, Receipt};
 pub use self::pull::{Pull, Start};
 use crate::{Clients, Error, Inbox, Kind, Message, Result, check_length};
 
-/// JetStream does not answer when an outcome is unknown.
+/// Timeout for JetStream API requests. JetStream sends no response when an outcome is unknown.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_SUBJECT_BYTES: usize = 2048;
 
@@ -29,13 +29,13 @@ pub struct Client {
     seat: Seat,
     shared: Arc<Shared>,
     reloads: watch::Receiver<()>,
-    /// The filters and queue groups that must stay permitted.
+    /// Subscribed filters and queue groups, whose permissions are rechecked after each reload.
     filters: Vec<(String, Option<String>)>,
     inbox_prefix: String,
     last_inbox: AtomicU64,
 }
 
-/// Where a connection lives.
+/// Handle to the client's connection on its worker.
 #[derive(Clone)]
 struct Seat {
     node: Arc<mainstem_core::Node>,
@@ -122,7 +122,7 @@ impl Client {
         self.subscribe_up_to(filter, queue, 0).await
     }
 
-    /// A subscription that ends after `limit` messages, unless that is 0.
+    /// Subscribes, and unsubscribes automatically after `limit` messages. 0 means no limit.
     pub async fn subscribe_up_to(&mut self, filter: &str, queue: Option<&str>, limit: u64) -> Result<()> {
         self.require(filter, queue)?;
         let (id, filter, queue) = (
@@ -152,7 +152,7 @@ impl Client {
         &self.shared.inbox
     }
 
-    /// Cancel safe.
+    /// Waits for the next message. Cancel safe.
     pub async fn next(&mut self) -> Result<Arc<Message>> {
         loop {
             match self.inbox().pop() {
@@ -183,9 +183,9 @@ impl Client {
             .try_for_each(|(filter, queue)| self.require(filter, queue.as_deref()))
     }
 
-    /// Fails with [`Kind::NotFound`] if there is no responder.
+    /// Sends a request and waits for the response. Fails with [`Kind::NotFound`] if there is no responder.
     pub async fn request(&self, message: &Publish<'_>, timeout: Duration) -> Result<Arc<Message>> {
-        // The broker's own APIs return stored messages.
+        // The broker's own APIs can return stored messages, so require permission to receive on the inbox.
         if message.subject.starts_with('$') && !self.principal.may_receive(self.new_inbox().as_bytes()) {
             return Err(Kind::Forbidden.with("permission denied to subscribe to \"_INBOX.>\""));
         }
@@ -260,7 +260,7 @@ impl Client {
         .await
     }
 
-    /// Checks a filter now, and again after each reload.
+    /// Checks permission to subscribe to a filter, and records it for rechecking after each reload.
     fn require(&mut self, filter: &str, queue: Option<&str>) -> Result<()> {
         queue.into_iter().chain([filter]).try_for_each(check_filter)?;
         if !self

@@ -16,13 +16,13 @@ const STALL_CHECK: Duration = Duration::from_millis(1);
 #[derive(Clone, Copy, Default)]
 pub struct Publish<'a> {
     pub subject: &'a str,
-    /// Empty for none.
+    /// Reply subject; empty for none.
     pub reply: &'a str,
     pub headers: &'a [(String, String)],
-    /// Unless it is empty, a block in the broker's own encoding that is sent instead of `headers`. The caller vouches for it.
+    /// If not empty, a header block in the broker's internal encoding, sent instead of `headers`. It is not validated.
     pub block: &'a [u8],
     pub payload: &'a [u8],
-    /// Unless it is empty, each destination stores one message with this ID.
+    /// If not empty, a deduplication ID: each destination stores only one message with this ID.
     pub id: &'a str,
 }
 
@@ -40,7 +40,7 @@ fn denied(subject: &[u8]) -> Error {
 }
 
 impl Client {
-    /// A core publish: durable destinations get it, but nothing is confirmed.
+    /// Sends a core NATS publish. Durable destinations receive it, but nothing is confirmed.
     pub async fn send(&self, message: &Publish<'_>) -> Result<()> {
         let (subject, block) = self.encode(message)?;
         let (buffer, reply_len) = (
@@ -126,7 +126,7 @@ impl Client {
         })))
     }
 
-    /// A JetStream publish, so that the stream applies the `Nats-*` headers.
+    /// Sends a JetStream publish, so that the stream applies the `Nats-*` headers.
     async fn publish_to_stream(&self, message: &Publish<'_>) -> Result<Pending> {
         let mut headers = message.headers.to_vec();
         if !message.id.is_empty() {
@@ -150,7 +150,8 @@ impl Client {
         }))
     }
 
-    /// The real subject and the header block.
+    /// Validates a message, and returns its subject and encoded header block. A correlated reply subject is split into the real
+    /// subject and a correlation ID header.
     fn encode(&self, message: &Publish<'_>) -> Result<(Vec<u8>, Vec<u8>)> {
         for name in [message.subject]
             .into_iter()

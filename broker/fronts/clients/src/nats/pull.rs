@@ -1,7 +1,7 @@
-//! Reading a stream through a JetStream pull consumer: a durable one, or a temporary one for a replay.
+//! Reads a stream through a JetStream pull consumer: a durable one, or a temporary one for a replay.
 //!
-//! A request either takes what is there or waits for a single message. So a reader that has enough leaves no request behind,
-//! whose deliveries would be stuck until their ack wait.
+//! A pull request either fetches the available messages or waits for a single message. So a reader that has enough leaves no
+//! request pending, whose deliveries would be stuck until their ack wait expires.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use super::{Client, Publish, check_filter};
 use crate::{Error, Inbox, Kind, Message, Result, Verdict, buffer_limit, in_time};
 
 const EXPIRES: Duration = Duration::from_secs(10);
-/// After this much more, a request counts as lost.
+/// A pull request counts as lost this long after its expiry.
 const GRACE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(250);
 const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 const INACTIVE_NS: u64 = 60_000_000_000;
 
-/// Where a new consumer starts.
+/// Start position of a new consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     All,
@@ -29,7 +29,7 @@ pub enum Start {
     Last,
     LastPerSubject,
     Sequence(u64),
-    /// In RFC 3339.
+    /// An RFC 3339 timestamp.
     Time(String),
 }
 
@@ -38,13 +38,13 @@ pub struct Pull {
     pub inbox: Inbox,
     /// For a replay, the stream sequence before its first message.
     pub position: Option<u64>,
-    /// `STREAM.CONSUMER`
+    /// The consumer as `STREAM.CONSUMER`, for use in API subjects.
     consumer: String,
     limits: Limits,
-    /// The subject that deliveries come to, unless paused.
+    /// Inbox subject for deliveries; `None` while paused.
     reply: Option<String>,
     request: Option<Request>,
-    /// The last request found nothing more.
+    /// The last request found no more messages.
     is_drained: bool,
     delivered: u64,
     /// Acknowledgement subjects, by stream sequence.
@@ -166,7 +166,8 @@ impl Pull {
         })
     }
 
-    /// Asks for up to `count` messages, unless a request is in flight. Without `may_wait`, only for those that are there.
+    /// Requests up to `count` messages, unless a request is in flight. Without `may_wait`, requests only messages that are
+    /// already available.
     pub async fn demand(&mut self, count: usize, may_wait: bool) -> Result<()> {
         if self.request.is_some() || count == 0 || (self.is_drained && !may_wait) {
             return Ok(());
@@ -204,7 +205,7 @@ impl Pull {
             .await
     }
 
-    /// Completes or withdraws the request in flight.
+    /// Completes or cancels the request in flight.
     pub async fn pause(&mut self) -> Result<()> {
         while self.request.as_ref().is_some_and(|request| !request.waits) {
             self.receive().await?;
@@ -242,7 +243,7 @@ impl Pull {
         else {
             return status(&message).map_or(Ok(()), |status| self.end_request(status));
         };
-        // A replay has no acknowledgements, so nothing would repeat a lost delivery.
+        // A replay has no acknowledgements, so a lost delivery would never be redelivered.
         if self.position.is_some() && delivered != self.delivered + 1 {
             return Err(interrupted());
         }
@@ -252,7 +253,7 @@ impl Pull {
             request.remaining == 0
         });
         if self.limits.ack_wait.is_some() {
-            // A new leader may repeat a message that the reader still holds.
+            // A new leader may redeliver a message that the reader still holds.
             if self.unsettled.insert(sequence, ack).is_some() {
                 return Ok(());
             }
@@ -289,7 +290,7 @@ impl Pull {
         Ok(())
     }
 
-    /// Returns when the consumer has committed the verdicts.
+    /// Acknowledges, requeues or terminates deliveries, and returns once the consumer has committed that.
     pub async fn settle(&mut self, verdicts: &[(u64, Verdict)]) -> Result<()> {
         let acks: Vec<_> = verdicts
             .iter()
@@ -314,7 +315,7 @@ impl Pull {
             ..Publish::default()
         };
         loop {
-            // A leader that fails takes the acknowledgement with it.
+            // An acknowledgement is lost if the leader fails, so retry after a timeout.
             if let Ok(response) = self
                 .client
                 .begin_request(&ack, false)
@@ -327,7 +328,7 @@ impl Pull {
         }
     }
 
-    /// How often to call [`keep_unsettled`](Self::keep_unsettled); `None` if there is no need.
+    /// Interval for calling [`extend_ack_wait`](Self::extend_ack_wait); `None` if no message awaits an acknowledgement.
     pub fn progress_interval(&self) -> Option<Duration> {
         self.limits
             .ack_wait
@@ -349,7 +350,8 @@ impl Pull {
         Ok(())
     }
 
-    /// Requeues unsettled messages, and deletes a temporary consumer. If that fails, both time out.
+    /// Requeues unsettled messages, and deletes a temporary consumer. On failure, the ack wait and the inactivity threshold do
+    /// the same later.
     pub async fn close(&mut self) {
         let _ = self.pause().await;
         for subject in std::mem::take(&mut self.unsettled).values() {
@@ -382,7 +384,7 @@ fn check_name(name: &str) -> Result<&str> {
     }
 }
 
-/// A consumer that somebody else created must deliver nothing outside `filter`, and settle messages one by one.
+/// Checks that an existing consumer delivers nothing outside `filter`, and does not acknowledge cumulatively.
 fn check_usable(client: &Client, stream: &str, config: &Value, filter: &str) -> Result<()> {
     let listed = config["filter_subjects"]
         .as_array()

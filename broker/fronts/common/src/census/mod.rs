@@ -13,10 +13,10 @@ use mainstem_core::{Conn, Node, Traffic};
 pub use self::registry::{Registration, Registry};
 use crate::{Local, Pair, Session};
 
-/// Characters that are kept of a name that a client gives itself.
+/// Client-supplied names are truncated to this many characters.
 const MAX_NAME_CHARS: usize = 256;
 
-/// What a session tells operators.
+/// A session that can be inspected through the admin API.
 pub trait Listed: Session {
     /// `None` until the client is authenticated.
     fn principal(&self) -> Option<&Principal>;
@@ -72,7 +72,7 @@ pub struct OpenChannel {
     pub unconfirmed: usize,
 }
 
-/// An authenticated connection. Looking at one allocates nothing.
+/// A view of an authenticated connection. Building it does not allocate.
 pub struct Client<'a> {
     /// Unique in this process.
     pub id: u64,
@@ -84,17 +84,17 @@ pub struct Client<'a> {
     pub since: SystemTime,
     pub pending_bytes: usize,
     pub traffic: Traffic,
-    /// Lists up to so many subscriptions.
+    /// Lists the subscriptions, up to the given limit.
     pub subscriptions: &'a dyn Fn(usize) -> Vec<Subscribed>,
     pub channels: &'a dyn Fn() -> Vec<OpenChannel>,
 }
 
-/// Open connections, and the traffic of all since the start.
+/// The number of open connections, and the traffic of all connections since startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Totals {
     pub connections: u64,
     pub traffic: Traffic,
-    /// What the core has counted for the same connections.
+    /// The core's counters for the same connections.
     pub core: Traffic,
 }
 
@@ -108,10 +108,10 @@ impl Totals {
 
 type Visitor<'a> = &'a mut dyn FnMut(&Client<'_>);
 
-/// Where a frontend has its connections.
+/// Access to a frontend's connections, which run either on workers or as standalone tasks.
 #[derive(Clone)]
 pub enum Source {
-    /// The functions apply to the calling worker.
+    /// Each function covers only the calling worker's connections.
     Workers {
         visit: fn(Option<&[u64]>, Visitor<'_>),
         totals: fn(Option<AccountId>) -> Totals,
@@ -173,7 +173,7 @@ impl<S: Listed> Local<S> {
             .filter(|(id, _)| is_wanted(**id))
             .for_each(|(_, past)| sum.add(past));
         for Pair { conn, connection } in self.pairs.borrow().values() {
-            // A client that has yet to authenticate would take its bytes to another account.
+            // Skip unauthenticated clients: their traffic may yet be attributed to another account.
             let is_closing = connection.is_closing();
             if is_wanted(conn.account()) && (is_closing || connection.session.borrow().principal().is_some())
             {
@@ -217,7 +217,7 @@ impl Source {
         }
     }
 
-    /// Closes the connection with this ID, if it is one of this frontend.
+    /// Closes the connection with this ID, if it belongs to this frontend.
     pub async fn kick(&self, node: &Node, id: u64) {
         match *self {
             Self::Workers { kick, .. } => drop(node.ask_all(move |_| kick(id)).await),
@@ -226,7 +226,7 @@ impl Source {
     }
 }
 
-/// Bounds a name that a client has chosen.
+/// Truncates a client-supplied name.
 pub fn shorten(name: &str) -> &str {
     name.char_indices()
         .nth(MAX_NAME_CHARS)

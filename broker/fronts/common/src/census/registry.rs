@@ -1,4 +1,4 @@
-//! Connections that are tasks of their own, and so are unknown to the workers.
+//! Registry of connections that run as standalone tasks, which the workers do not track.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ struct State {
     traffic: Traffic,
 }
 
-/// Keeps a connection in its registry.
+/// Keeps a connection registered until dropped.
 pub struct Registration {
     registry: Arc<Registry>,
     id: u64,
@@ -63,7 +63,7 @@ impl Registry {
         }
     }
 
-    /// Of one account, or of all.
+    /// Totals of one account, or of all accounts if `None`.
     pub fn totals(&self, account: Option<AccountId>) -> Totals {
         let is_wanted = |id: AccountId| account.is_none_or(|wanted| wanted == id);
         let (connections, mut sum) = (self.0.lock(), Totals::default());
@@ -126,7 +126,8 @@ impl Registry {
 }
 
 impl Registration {
-    /// Lists the connection from now on. If it had another user, that user's traffic stays with its account.
+    /// Sets the connection's user, which makes it visible in listings. Traffic under a previous user stays with that user's
+    /// account.
     pub fn identify(&self, principal: &Principal, name: &str) {
         let mut connections = self.registry.0.lock();
         let mut state = self.retire(&mut connections);

@@ -1,4 +1,4 @@
-//! One connection, from its start to its farewell: here alone is IO done. What its bytes mean is the session's business.
+//! A client connection from accept to close. All socket I/O happens here; the session interprets the bytes.
 
 mod read;
 mod write;
@@ -26,15 +26,15 @@ use crate::embedded::Embedded;
 use crate::local::{Local, Pair};
 use crate::session::{Close, Ended, Front, Hearing, Session};
 
-/// Reads of one connection before others get their turn.
+/// Maximum reads before a connection yields to the worker's other tasks.
 const READS_A_TURN: usize = 4;
-/// How often a publisher that is held back looks again.
+/// Interval at which a publisher under backpressure checks whether it may resume.
 const STALL_CHECK: Duration = Duration::from_millis(1);
 
-/// How long the last bytes to a client may take.
+/// Timeout for each closing phase: handling the remaining input, and flushing the final output.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// What does not change about a connection.
+/// Immutable properties of a connection.
 pub struct Facts {
     pub peer: SocketAddr,
     pub start: Instant,
@@ -46,7 +46,7 @@ pub struct Facts {
     pub embedded: Option<Arc<Embedded>>,
 }
 
-/// The front's half of a connection; the core's half is a [`Conn`].
+/// The frontend's half of a connection; the core's half is a [`Conn`].
 pub struct Connection<S: Session> {
     pub local: Rc<Local<S>>,
     conn: OnceCell<Weak<Conn>>,
@@ -55,17 +55,18 @@ pub struct Connection<S: Session> {
     transport: RefCell<Transport>,
     input: RefCell<Input>,
     charge: RefCell<Charge>,
-    /// A pause began before all of `input` was handled. It may end unseen, by an answer from outside.
+    /// The session paused before it had processed all of `input`. An external event may end the pause without `poll_resume`
+    /// being called.
     has_rest: Cell<bool>,
     waker: RefCell<Option<Waker>>,
-    /// The socket took less than there was.
+    /// Set while the socket's send buffer is full.
     blocked_since: Cell<Option<Instant>>,
-    /// When the timers look at a stuck write next.
+    /// The time of the scheduled write deadline check.
     write_watch: Cell<Option<Instant>>,
     closing: RefCell<Option<S::Close>>,
-    /// The socket takes nothing any more.
+    /// A write failed, so the socket is unusable.
     broken: Cell<bool>,
-    /// What other workers sent before this connection's turn, and is not handled yet.
+    /// The inbox position that must be reached before the next read, if the last drain stopped early.
     must_reach: Cell<Option<usize>>,
     pub last_activity: Cell<Instant>,
     pub stalls: Cell<u64>,
@@ -73,7 +74,7 @@ pub struct Connection<S: Session> {
 }
 
 impl<S: Session> Connection<S> {
-    /// Takes an accepted socket over and serves it until it ends.
+    /// Takes ownership of an accepted socket and serves it until it closes.
     pub fn start(local: &Rc<Local<S>>, accepted: Accepted<S::Greeting>) {
         let node = local.front.node();
         let greeting = accepted.state;
@@ -152,13 +153,13 @@ impl<S: Session> Connection<S> {
         tokio::task::spawn_local(serve(conn, connection));
     }
 
-    /// A label for log lines: where the client is, and once it is known who, what it says of itself.
+    /// Log label: the peer address and connection ID, followed by the client's identity once known.
     pub fn label(&self, conn: &Conn) -> String {
         let kind = S::kind(self.facts.ws.is_some());
         let place = format!("{} - {kind}:{}", self.facts.peer, conn.id());
         match self.session.try_borrow() {
             Ok(session) => place + &session.label(),
-            // Whoever changes the session has nothing to say of itself yet.
+            // The session is mutably borrowed by the caller, so omit its label.
             Err(_) => place,
         }
     }
@@ -167,7 +168,7 @@ impl<S: Session> Connection<S> {
         self.conn.get().and_then(Weak::upgrade)
     }
 
-    /// Ends the connection, soon; the first reason counts, of those that [hear](Close::hearing) least.
+    /// Schedules the connection to close. The first reason is kept, unless a later one [drains](Close::input_drain) less input.
     pub fn close(&self, reason: S::Close) {
         let mut closing = self.closing.borrow_mut();
         if closing
@@ -247,7 +248,7 @@ impl<S: Session> Connection<S> {
         Poll::Pending
     }
 
-    /// Handles a turn of what is in the socket of a connection that ends. It does not wait for more.
+    /// Processes one more round of the input that is already in a closing connection's socket. Does not wait for more.
     fn poll_hear_out(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
         self.transport.borrow_mut().read_unprompted();
         for _ in 0..READS_A_TURN {
@@ -270,8 +271,8 @@ impl<S: Session> Connection<S> {
         Poll::Ready(())
     }
 
-    /// Its answers are not taken: no more questions are, either. The socket's next readiness, or the write deadline,
-    /// goes on from there.
+    /// Whether reading should pause because the client is not reading its responses. Write readiness or the write deadline ends
+    /// the pause.
     fn is_clogged(&self, conn: &Conn) -> bool {
         self.blocked_since.get().is_some()
             && (conn.pending_bytes() > self.local.front.node().limits.max_pending_bytes / 2
@@ -290,7 +291,7 @@ impl<S: Session> Connection<S> {
         Poll::Pending
     }
 
-    /// Takes the connection out of the core, and tells the client why.
+    /// Queues the session's final message to the client and detaches the connection from the core.
     fn explain(&self, conn: &Rc<Conn>) {
         S::farewell(self, conn, &self.close_reason());
         self.local.worker.detach(conn);
@@ -323,8 +324,8 @@ impl<S: Session> Connection<S> {
         reason.unwrap_or_else(|| Ended::Closed.into())
     }
 
-    /// Closes the socket, unless the client may be in the middle of a command and has to read why this is the end: then the
-    /// socket is still there for that.
+    /// Closes the transport. Returns the socket for a lingering close if the client may be in the middle of a command and must
+    /// still read the close reason.
     fn hang_up(&self) -> Option<(TcpStream, Option<Place>)> {
         let reason = self.close_reason();
         let (code, why) = reason.websocket();
@@ -333,7 +334,7 @@ impl<S: Session> Connection<S> {
         open.filter(|_| reason.is_heard() && !self.broken.get())
     }
 
-    /// Closes the socket and forgets everything.
+    /// Closes the socket and releases all state.
     fn end(&self, conn: &Rc<Conn>) {
         drop(self.hang_up());
         let reason = self.close_reason();
@@ -347,7 +348,7 @@ impl<S: Session> Connection<S> {
     }
 }
 
-/// Ends the connection also when its task panics.
+/// Cleans up the connection even if its task panics.
 struct EndGuard<S: Session>(Rc<Conn>, Rc<Connection<S>>);
 
 impl<S: Session> Drop for EndGuard<S> {
@@ -362,10 +363,10 @@ async fn serve<S: Session>(conn: Rc<Conn>, connection: Rc<Connection<S>>) {
     let mut stall = None;
     std::future::poll_fn(|cx| connection.poll(&conn, &mut stall, cx)).await;
     let heard = std::future::poll_fn(|cx| connection.poll_hear_out(&conn, cx));
-    // What is not heard in that time counts as not said.
+    // Input that is not processed before the timeout is discarded.
     let _ = tokio::time::timeout(FAREWELL, heard).await;
     connection.explain(&conn);
-    // A peer that does not read its farewell does not keep the connection.
+    // The timeout keeps a peer that does not read from holding the connection open.
     let _ = tokio::time::timeout(
         FAREWELL,
         std::future::poll_fn(|cx| connection.poll_farewell(&conn, cx)),

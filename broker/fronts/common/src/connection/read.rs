@@ -1,4 +1,4 @@
-//! Reading: into the worker's buffer, into one of a large message's own, or through TLS and WebSocket.
+//! The read path: into the worker's shared buffer, into a dedicated buffer for a large message, or through TLS and WebSocket.
 
 use std::io;
 use std::rc::Rc;
@@ -13,22 +13,23 @@ use super::Connection;
 use crate::local::READ_BYTES;
 use crate::session::{Ended, Progress, Session};
 
-/// The most that is allocated on a client's word. A larger command's buffer grows as its bytes arrive.
+/// Maximum allocation based on a client's announced size alone. A larger command's buffer grows as its bytes arrive.
 const ANNOUNCED_BYTES: usize = 2 << 20;
 
-/// Bytes of a command whose end has not come yet.
+/// Buffered bytes of an incomplete command.
 #[derive(Default)]
 pub(super) enum Input {
     #[default]
     Empty,
     /// Fits the worker's read buffer.
     Small(Vec<u8>),
-    /// A message that does not: read in place, and delivered without another copy once `needs` bytes are there.
+    /// Too large for the worker's read buffer. It is read in place, and delivered without another copy once `needs` bytes have
+    /// arrived.
     Large { buffer: BytesMut, needs: usize },
 }
 
 impl<S: Session> Connection<S> {
-    /// One read and all commands it completed; or, before that, those that a pause has left.
+    /// Reads once and processes all complete commands. If a pause left input unprocessed, processes that instead.
     pub(super) fn poll_read(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
         if self.has_rest.get() {
             self.handle_rest(conn);
@@ -67,7 +68,8 @@ impl<S: Session> Connection<S> {
         Ok(progress)
     }
 
-    /// What other workers handed over since the inbox was drained goes first: the client may have known of it when it wrote.
+    /// Records activity and drains the inbox again. Messages from other workers go first, because the client may have known of
+    /// them when it wrote.
     fn has_read(&self) {
         self.last_activity.set(Instant::now());
         self.local.worker.drain_inbox(None);
@@ -163,7 +165,7 @@ impl<S: Session> Connection<S> {
         kept: usize,
         conn: &Rc<Conn>,
     ) -> Result<(), S::Close> {
-        // Answers of the layers (alerts, pongs) go out also when the bytes were bad.
+        // Send the layers' responses (alerts, pongs) even if the input was invalid.
         if self.transport.borrow().has_wire_bytes() {
             self.flush_wire(conn);
         }
@@ -179,7 +181,7 @@ impl<S: Session> Connection<S> {
         }
     }
 
-    /// Handles what was kept while the session was paused.
+    /// Processes input that was buffered during the handshake or while the session was paused.
     pub(super) fn handle_rest(&self, conn: &Rc<Conn>) {
         self.has_rest.set(false);
         let kept = match self.input.take() {
@@ -194,7 +196,7 @@ impl<S: Session> Connection<S> {
         self.local.worker.finish_batch();
     }
 
-    /// Keeps the beginning of a command. `old` is what was kept before, for its buffer.
+    /// Buffers an incomplete command, reusing the allocation of `old`.
     fn keep(&self, rest: &[u8], progress: &Progress, old: Input) {
         if rest.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! Writing what the core has for a connection, and waiting for a socket that takes no more.
+//! The write path: flushes a connection's outbound buffer and waits for a full socket.
 
 use std::io::{self, IoSlice};
 use std::rc::{Rc, Weak};
@@ -11,7 +11,7 @@ use super::Connection;
 use crate::session::{Ended, Front, Session};
 
 impl<S: Session> Connection<S> {
-    /// A flush has been stuck for longer than the write deadline; or when it will have been.
+    /// The deadline of the blocked write, if there is one.
     pub fn write_deadline(&self) -> Option<Instant> {
         Some(self.blocked_since.get()? + self.local.front.write_deadline())
     }
@@ -51,7 +51,7 @@ impl<S: Session> Connection<S> {
         }
     }
 
-    /// Looks again when the write deadline has come; one outstanding look is enough, however often the socket fills.
+    /// Schedules a timer for the write deadline. One pending timer is enough, however often the socket fills.
     pub fn watch_write(&self, id: u64) {
         let now = Instant::now();
         if self.write_watch.get().is_some_and(|at| at > now) {
@@ -81,7 +81,7 @@ impl<S: Session> Connection<S> {
             out.advance(count, pool);
             self.count(|traffic| traffic.out_bytes += count as u64);
         }
-        // What is wrapped counts as written: nothing but this asks for the rest to be sent.
+        // Encoded bytes already count as written, so only this `WouldBlock` gets the rest of them sent.
         if transport.has_wire_bytes() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -89,7 +89,7 @@ impl<S: Session> Connection<S> {
     }
 }
 
-/// The core's handle to a connection; routes that remember a closed one keep no more of it than this.
+/// The core's handle to a connection. It is weak, so a cached route does not keep a closed connection alive.
 pub(super) struct Io<S: Session>(pub(super) Weak<Connection<S>>);
 
 impl<S: Session> ConnIo for Io<S> {

@@ -58,7 +58,7 @@ impl FromRequest<Registry> for Call {
 }
 
 impl Call {
-    /// Answers from a current snapshot, off the async runtime.
+    /// Runs `render` on a current snapshot, off the async runtime.
     pub async fn read(self, answer: fn(&Self, &View) -> Reply) -> Reply {
         let view = self.scope.view().await?;
         compute(move || answer(&self, &view)).await?
@@ -102,7 +102,7 @@ impl Call {
         self.headers.contains_key("confluent-accept-unknown-properties")
     }
 
-    /// Applies `offset` and `limit`. A negative limit is none.
+    /// Applies `offset` and `limit`. A negative limit means no limit.
     pub fn page<I: Iterator>(&self, items: I) -> Result<impl Iterator<Item = I::Item> + use<I>, Failure> {
         let number = |name| match self.query(name).map_or(Ok(0), str::parse::<i64>) {
             Ok(number) => Ok(usize::try_from(number).ok().filter(|number| *number > 0)),

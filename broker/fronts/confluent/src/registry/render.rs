@@ -126,7 +126,7 @@ impl Call {
         reply(body)
     }
 
-    /// Without the schema, so that a client keeps its own form of it.
+    /// Builds the response to a registration. It omits the schema, so that the client keeps its own form of it.
     pub fn registered(
         &self,
         Version {

@@ -29,13 +29,14 @@ struct ModeBody {
     mode: Option<String>,
 }
 
-/// An enum's variant, in any case. The error lists the valid names.
+/// Parses an enum variant, ignoring case. The error lists the valid names.
 fn variant<T: DeserializeOwned>(name: Option<String>, what: &str, code: Code) -> Result<Option<T>, Error> {
     let name = name.map(|name| format!("{name:.100}").to_uppercase());
     serde_json::from_value(name.into()).map_err(|error| code.because(format!("Invalid {what}: {error}")))
 }
 
-/// The level has one name in requests and their echoes, and another elsewhere.
+/// Renders a config. `level_key` names the compatibility field, which is `compatibility` in PUT requests and responses, and
+/// `compatibilityLevel` elsewhere.
 fn show(config: &Config, level: &str) -> Reply {
     reply(json!({
         level: config.compatibility,

@@ -86,7 +86,7 @@ pub async fn check(call: Call) -> Reply {
 
 pub async fn register(call: Call) -> Reply {
     let version = call.scope.register(call.subject(), call.submission()?).await?;
-    // The client has to learn of inherited rules, because it executes them.
+    // Return the full version: the client executes rules, so it must learn of inherited ones.
     if version.definition.metadata.is_some() || version.definition.rule_set.is_some() {
         let view = call.scope.view().await?;
         return compute(move || call.version(&view, &version)).await?;

@@ -27,7 +27,7 @@ impl Context {
         broker_id(self.proxy.topics.streams().node_id())
     }
 
-    /// The partition of the path, or all.
+    /// Returns the placement of the partition named in the path, or else of all partitions.
     pub(crate) fn placements(&self, topic: &Topic) -> Vec<Placement> {
         let streams = self.proxy.topics.streams();
         let place = |partition| {

@@ -17,7 +17,7 @@ use crate::rest::request::{Context, detached};
 
 /// A poll that repeats the previous poll's value of this header starts from the same positions.
 pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Covers an election.
+/// Total time to retry, long enough for a leader election.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 const BACKOFF: Duration = Duration::from_millis(100);
 
@@ -32,7 +32,7 @@ pub(crate) async fn route(
     head.headers
         .entry(IDEMPOTENCY_KEY)
         .or_insert_with(|| rand::random::<u64>().into());
-    // A nested router has removed its prefix, which the other node needs.
+    // Restore the prefix that a nested router stripped: the other node needs the full URI.
     head.uri = uri;
     let mut deadline = None;
     loop {

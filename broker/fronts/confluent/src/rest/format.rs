@@ -20,7 +20,7 @@ pub(crate) const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true),
 );
 
-/// What one request may encode to. A schema's defaults can make a record far larger than its JSON.
+/// Limit on the encoded size of one request's records. A schema's defaults can make a record far larger than its JSON.
 const MAX_ENCODED_BYTES: usize = 128 << 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ pub(crate) struct Selector {
     pub(crate) version: Option<u32>,
 }
 
-/// Serializes as v3 describes a produced key or value.
+/// Encodes keys or values. Its serialized form is v3's description of a produced key or value.
 #[derive(Clone, Serialize)]
 pub(crate) struct Encoder {
     #[serde(rename = "type")]
@@ -180,7 +180,7 @@ impl Selector {
 /// A key or value as valid JSON text; `None` is null.
 pub(crate) type Datum = Option<(Arc<Encoder>, Bytes)>;
 
-/// Encodes keys and values, off the runtime if any has a schema. `charge` covers the one that is being parsed.
+/// Encodes keys and values, off the async runtime if any has a schema. `charge` covers the datum being parsed.
 pub(crate) async fn encode(data: Vec<Datum>, mut charge: Charge) -> Result<Vec<Result<Option<Bytes>>>> {
     let has_schema = data.iter().flatten().any(|(encoder, _)| encoder.schema.is_some());
     let job = move || {

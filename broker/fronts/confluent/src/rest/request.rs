@@ -1,4 +1,4 @@
-//! What handlers extract from a request.
+//! Extractors and parsing helpers for request handlers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -77,7 +77,7 @@ impl Context {
         self.caller.base_url(&self.headers)
     }
 
-    /// The topic of the path, after checking the path's partition.
+    /// Returns the topic named in the path, after checking that the path's partition exists.
     pub(crate) async fn topic(&self, missing: Code) -> Result<Topic> {
         self.open_topic(false, missing).await
     }
@@ -104,7 +104,7 @@ impl Context {
     }
 }
 
-/// Runs a change to its end, even if the client disconnects.
+/// Runs `change` to completion, even if the client disconnects.
 pub(crate) async fn detached<T: Send + 'static>(
     change: impl Future<Output = T> + Send + 'static,
 ) -> Result<T> {
@@ -148,7 +148,7 @@ impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for Lenient<T> {
     }
 }
 
-/// An array of bounded length: its elements may take far more memory than their JSON.
+/// An array of bounded length, because its elements may take far more memory than their JSON.
 pub(crate) struct List<T, const MAX: usize = 10_000>(pub(crate) Vec<T>);
 
 impl<T, const MAX: usize> Default for List<T, MAX> {

@@ -169,7 +169,7 @@ struct OffsetParams {
     offset: Option<String>,
 }
 
-/// Whether the queue keeps what is read. It never repeats a delivery, so its readers resume by offset.
+/// Whether the queue is a stream queue, which retains messages after delivery. It never redelivers, so readers resume by offset.
 pub(super) fn is_stream_queue(call: &Call, vhost: Option<&str>, queue: &str) -> bool {
     let account = vhost
         .filter(|vhost| *vhost != "/")

@@ -1,4 +1,4 @@
-//! `/v1/mqtt/topics`
+//! `/v1/mqtt/topics`: publishing, subscribing and unsubscribing.
 
 use std::sync::Arc;
 

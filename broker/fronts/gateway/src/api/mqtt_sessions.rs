@@ -1,4 +1,4 @@
-//! `/v1/mqtt/sessions`
+//! `/v1/mqtt/sessions`: connecting, reading and ending named MQTT sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::session::remote::holder;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const DURABLE_EXPIRY_S: u32 = 24 * 3600;
-/// Unsettled messages of a session.
+/// Maximum number of unsettled messages per session.
 const WINDOW: Option<u16> = Some(100);
 
 #[derive(Deserialize, ToSchema)]
@@ -66,7 +66,7 @@ struct Connected {
     session_present: bool,
 }
 
-/// MQTT counts whole seconds.
+/// Parses a duration parameter and rounds it up to whole seconds, MQTT's unit.
 pub(super) fn seconds(name: &str, text: Option<&str>) -> Result<Option<u32>> {
     Ok(duration(name, text, Duration::from_secs(u32::MAX.into()))?
         .map(|duration| duration.as_millis().div_ceil(1000) as u32))
@@ -199,7 +199,7 @@ fn hold(call: &Call, client: Client, keep: Duration) -> Result<Handle> {
     subscription::start(call, Source::Mqtt(Box::new(client), Vec::new()), options)
 }
 
-/// The session that this node holds, or else the stored one.
+/// Returns the session connected on this node, or else resumes the stored session.
 pub(super) async fn find(call: &Call, client_id: &str) -> Result<Handle> {
     if let Some(session) = call.gateway.subscriptions.named(call.principal(), client_id) {
         return Ok(session);

@@ -1,4 +1,4 @@
-//! `/v1/nats`
+//! `/v1/nats`: publish, subscribe and request.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `/v1/stomp`
+//! `/v1/stomp`: sending, subscribing, acknowledgements and transactions.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::session::transaction::{self, Step};
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 const DURABLE: [(&str, &str); 2] = [("durable", "true"), ("auto-delete", "false")];
 
-/// The path lacks the destination's first slash, unless the client has doubled it.
+/// Restores the destination's leading slash, which the URL path omits unless the client doubled it.
 fn absolute(path: &str) -> String {
     format!("/{}", path.strip_prefix('/').unwrap_or(path))
 }
@@ -214,7 +214,7 @@ pub(super) async fn unsubscribe(Path(destination): Path<String>, call: Call) -> 
         },
         _ => return Err(Error::invalid("pass either cursor or durable")),
     };
-    // STOMP deletes only a subscription that its connection has.
+    // UNSUBSCRIBE can only delete a subscription that is active on its connection, so subscribe first.
     let mut client = subscribe(&call, &absolute(&destination), &params, 1).await?;
     client
         .call("UNSUBSCRIBE", &[("id", params.id()), DURABLE[0], DURABLE[1]], &[])

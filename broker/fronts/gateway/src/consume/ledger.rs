@@ -1,4 +1,4 @@
-//! What a subscription has handed out: the leases, and recent deliveries for a reader that resumes.
+//! Tracks a subscription's deliveries: their leases, and a recent history for readers that resume.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use super::settle::{Action, Settlement};
 use crate::session::token::Token;
 
-/// A batch can be larger, and is kept whole until the next one.
+/// Size limit of a history. A single batch may exceed it, and is kept in full until the next batch.
 const HISTORY_BYTES: usize = 1 << 20;
-/// Histories shrink to nothing as the node's messages approach this size, so that they never displace unread ones.
+/// Histories shrink to zero as the node's buffered messages approach this size, so that they never displace unread messages.
 const NODE_BYTES: usize = 128 << 20;
-/// How long a history outlasts its last delivery, besides the time that the subscription is kept.
+/// How long a history is retained after its last delivery, in addition to the subscription's `keep` time.
 const HISTORY_AGE: Duration = Duration::from_secs(120);
 
 #[derive(Clone)]
@@ -39,7 +39,7 @@ pub(super) struct Ledger {
     history: VecDeque<Delivery>,
     history_bytes: usize,
     pub(super) history_expiry: Option<Instant>,
-    /// The last delivery that nothing can repeat.
+    /// Number of the last unleased delivery dropped from the history. Resuming before it is a gap.
     forgotten: u64,
 }
 
@@ -102,13 +102,14 @@ impl Ledger {
         }
     }
 
-    /// Drops from the history what the user may no longer read.
+    /// Removes messages that the user may no longer read from the history.
     pub(super) fn retain(&mut self, is_permitted: impl Fn(&Message) -> bool) {
         self.history.retain(|delivery| is_permitted(&delivery.message));
         self.history_bytes = self.history.iter().map(|delivery| delivery.message.bytes()).sum();
     }
 
-    /// The deliveries that a reader missed, and whether some are lost. One whose lease has ended comes again anyway.
+    /// Returns the deliveries after `seen`, and whether any were lost. Skips those whose lease has ended: the source redelivers
+    /// or has settled them.
     pub(super) fn after(&mut self, seen: u64) -> (Vec<Delivery>, bool) {
         while self.history.front().is_some_and(|oldest| oldest.number <= seen) {
             self.forget_oldest();
@@ -145,7 +146,8 @@ impl Ledger {
             .map(|settlement| settlement.handle)
             .filter(|handle| !self.leases.contains_key(&handle.number))
             .collect();
-        // A cumulative verdict must not override the one that an earlier delivery gets in the same request.
+        // Process in delivery order, so that a cumulative verdict does not override an earlier delivery's own verdict in the
+        // same request.
         settlements.sort_by_key(|settlement| settlement.handle.number);
         let mut verdicts = Vec::new();
         for Settlement { handle, action } in settlements {

@@ -1,4 +1,4 @@
-//! What the reads of all protocols share: batches, long polls, event streams, and resuming them.
+//! Read logic shared by all protocols: batches, long polls, event streams and resumption.
 
 mod ledger;
 pub(crate) mod response;
@@ -24,7 +24,7 @@ use crate::error::{Error, Result};
 use crate::session::token::Token;
 
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
-/// For leases, waits, and subscriptions without a reader.
+/// Upper limit of `lease`, `wait`, and the time that a subscription is kept without a reader.
 pub(crate) const MAX_DURATION: Duration = Duration::from_secs(600);
 /// The [latency](Options::latency) of a source that does not say whether messages are waiting.
 pub(crate) const UNKNOWN_BACKLOG: Duration = Duration::from_millis(500);
@@ -116,7 +116,7 @@ impl<'a> Read<'a> {
         })
     }
 
-    /// Where a replay continues.
+    /// Returns the position after the cursor, from which a replay resumes.
     pub(crate) fn next_position(&self) -> Result<Option<u64>> {
         let next = |after: &String| {
             after

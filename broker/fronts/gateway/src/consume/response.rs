@@ -1,4 +1,4 @@
-//! Deliveries as a JSON batch, or as server-sent events.
+//! Encodes deliveries as a JSON batch or as server-sent events.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -76,7 +76,7 @@ impl Batch {
                 first => *first = Value::Array(vec![first.take(), value.as_str().into()]),
             }
         }
-        // JSON takes six bytes for a control character.
+        // Payloads with control characters go as base64, since JSON needs six bytes to escape each.
         let is_text = |text: &&str| {
             text.bytes()
                 .all(|byte| byte >= b' ' || byte.is_ascii_whitespace())

@@ -13,7 +13,7 @@ use crate::session::remote::Operation;
 use crate::session::token::Token;
 
 pub(crate) const MAX_HANDLES: usize = 1000;
-/// Subscriptions that one request settles at a time.
+/// Maximum number of subscriptions that one request settles concurrently.
 const CONCURRENCY: usize = 16;
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -45,7 +45,7 @@ pub(crate) fn too_many() -> Error {
     ))
 }
 
-/// Settles all that it can. The error lists the rest.
+/// Applies each settlement on the node that owns its subscription. The error lists the handles that were not settled.
 pub(crate) async fn anywhere(call: &Call, settlements: Vec<Settlement>) -> Result<()> {
     if settlements.len() > MAX_HANDLES {
         return Err(too_many());
@@ -83,7 +83,7 @@ pub(crate) async fn anywhere(call: &Call, settlements: Vec<Settlement>) -> Resul
     }
 }
 
-/// Returns the handles that are not leased to the caller.
+/// Settles deliveries of a subscription on this node. Returns the handles that are not leased to the caller.
 pub(crate) async fn here(call: &Call, id: u64, settlements: Vec<Settlement>) -> Result<Vec<Token>> {
     let all = handles(&settlements);
     match call.gateway.subscriptions.get(call.principal(), id) {

@@ -1,4 +1,4 @@
-//! Where a subscription's messages come from.
+//! The source of a subscription's messages: an in-process client of one protocol.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 pub(crate) enum Source {
     Nats(Box<nats::Client>),
     Stream(Box<nats::Pull>),
-    /// With the filters that end with the last read.
+    /// The client, and the filters to unsubscribe from after the last read.
     Mqtt(Box<mqtt::Client>, Vec<String>),
     Amqp {
         client: Box<amqp::Client>,
@@ -45,7 +45,7 @@ impl Source {
         }
     }
 
-    /// A reader that takes `window` messages at a time has arrived.
+    /// Resumes a paused source for a new reader, which takes `window` messages at a time.
     pub(super) async fn resume(&mut self, window: u16) -> Result<()> {
         match self {
             Self::Amqp {
@@ -69,7 +69,7 @@ impl Source {
         }
     }
 
-    /// Takes no more from a queue or a consumer, so that other readers get the messages.
+    /// Stops fetching from a queue or consumer, so that other readers get the messages.
     pub(super) async fn pause(&mut self) -> Result<()> {
         match self {
             Self::Stream(pull) => pull.pause().await,
@@ -119,7 +119,7 @@ impl Source {
         }
     }
 
-    /// Gives unread messages back to their queue or consumer. Those of an MQTT session stay with it.
+    /// Requeues unread messages to their queue or consumer. An MQTT session keeps its own.
     pub(super) async fn requeue_unread(&mut self) -> Result<()> {
         if matches!(self, Self::Mqtt(..)) {
             return Ok(());
@@ -138,7 +138,7 @@ impl Source {
         }
     }
 
-    /// Unless it is `orderly`, an MQTT will is published.
+    /// Closes the source. An MQTT client's will is published unless `orderly` is set.
     pub(super) async fn close(&mut self, orderly: bool) {
         match self {
             Self::Stream(pull) => pull.close().await,

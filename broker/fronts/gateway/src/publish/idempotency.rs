@@ -1,8 +1,8 @@
-//! `Idempotency-Key`.
+//! The `Idempotency-Key` header.
 //!
-//! The key becomes a message ID, by which each destination drops a second copy; that holds wherever the first attempt failed.
-//! Completed publishes are also recorded in a table, so that their repetition reaches no live subscriber either. The table is
-//! only an addition, so a publish proceeds without it.
+//! The key becomes a message ID, which each destination uses to drop duplicates, no matter where the first attempt failed.
+//! Completed publishes are also recorded in a table, so that a retry does not reach live subscribers either. The table is best
+//! effort: a publish proceeds if it is unavailable.
 
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ pub(crate) async fn once<F: Future<Output = Result<Published>>>(
     }
     let published = publish(id).await?;
     let row = json!([published, published.is_unconfirmed]).to_string();
-    // A client that disconnects now will repeat the request.
+    // Spawned, so that the key is recorded even if the client disconnects now and retries.
     let recording = tokio::spawn(timeout(TABLE_TIMEOUT, async move {
         loop {
             match record(&streams, &account, &key, &row).await {

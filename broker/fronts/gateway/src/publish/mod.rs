@@ -1,4 +1,4 @@
-//! What the publishes of all protocols share.
+//! Publish logic and types shared by all protocols.
 
 pub(crate) mod idempotency;
 

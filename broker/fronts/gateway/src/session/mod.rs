@@ -1,4 +1,4 @@
-//! State that outlives a request. It stays on the node that created it, and other nodes forward to that one.
+//! State that outlives a request. It stays on the node that created it, and other nodes forward requests there.
 
 pub(crate) mod registry;
 pub(crate) mod remote;

@@ -28,7 +28,7 @@ struct State<T> {
     names: HashMap<(Owner, String), u64>,
     count: usize,
     retired: HashMap<(Owner, u64), T>,
-    /// Oldest first. Dropping one tells the holder of a retired entry to drop it.
+    /// One sender per retired entry, oldest first. Dropping a sender signals the entry's owner to drop its registration.
     evictions: VecDeque<oneshot::Sender<()>>,
 }
 
@@ -63,7 +63,7 @@ impl<T: Clone> Registry<T> {
         })))
     }
 
-    /// The entry takes `name` over from any other.
+    /// Registers an entry. If another entry has the same `name`, the name now refers to the new one.
     pub(crate) fn insert(
         self: &Arc<Self>,
         principal: &Principal,
@@ -109,7 +109,8 @@ impl<T: Clone> Registry<T> {
 }
 
 impl<T> Registration<T> {
-    /// The entry can still be found, but no longer counts towards the limits. Drop the registration when the result resolves.
+    /// Keeps the entry available for lookup, but stops counting it towards the limits. The caller must drop the registration
+    /// when the receiver resolves.
     pub(crate) fn retire(&self) -> oneshot::Receiver<()> {
         let ((eviction, evicted), mut state) = (oneshot::channel(), self.registry.0.lock());
         if let Some(value) = state.remove(&self.owner, self.id) {

@@ -23,7 +23,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Its JSON form is part of format 5.
 #[derive(Deserialize, Serialize)]
 pub(crate) enum Operation {
-    /// Returns the handles that are not leased. All belong to one subscription.
+    /// Settles deliveries of one subscription. Returns the handles that are not leased.
     Settle(u64, Vec<Settlement>),
     /// Returns whether the node holds this MQTT session.
     Holds(String),
@@ -33,7 +33,8 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    /// A node that is not in the cluster holds nothing, which this one reports in its place.
+    /// Runs the operation on `node`. If that node is not in the cluster, runs it locally, where the state is reported as not
+    /// found.
     pub(crate) async fn run<T: DeserializeOwned>(self, call: &Call, node: u64) -> Result<T> {
         let value = match call.is_peer(node) {
             true => self.forward(call, node).await?,
@@ -81,7 +82,7 @@ pub(crate) async fn serve(call: Call) -> Result<Json<Value>> {
     }
 }
 
-/// The other node that holds the caller's MQTT session, if one answers in time.
+/// Returns the peer on which the caller's MQTT session is connected, if it responds in time.
 pub(crate) async fn holder(call: &Call, name: &str) -> Option<u64> {
     if call.caller.is_forwarded() || call.gateway.subscriptions.named(call.principal(), name).is_some() {
         return None;

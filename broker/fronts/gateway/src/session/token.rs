@@ -1,4 +1,4 @@
-//! The names of subscriptions, transactions and deliveries.
+//! Tokens that identify subscriptions, transactions and deliveries.
 
 use std::fmt;
 
@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// Knowing one grants nothing: the [registry](super::registry) also compares the user.
+/// A token is not a credential: the [registry](super::registry) also checks the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Token {
     pub(crate) node: u64,
-    /// Random, so that it names nothing after a restart.
+    /// Random, so that old tokens match nothing after a restart.
     pub(crate) id: u64,
-    /// A delivery of a subscription, counted from 1.
+    /// The delivery's number within its subscription, starting at 1.
     pub(crate) number: u64,
 }
 

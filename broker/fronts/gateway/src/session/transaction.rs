@@ -1,4 +1,4 @@
-//! STOMP transactions. Each has a connection for its sends; its acknowledgements follow once those are stored.
+//! STOMP transactions. Each has its own connection for sends, and its acknowledgements are applied once the sends are stored.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ const HEADER: (&str, &str) = ("transaction", "http");
 pub(crate) type Shared = Arc<Mutex<Transaction>>;
 
 pub(crate) struct Transaction {
-    /// Once it has ended: what later requests are told. Dropping the sender retires its registration.
+    /// The open connection or, once the transaction has ended, the error for later requests. Dropping the sender retires the
+    /// registration.
     client: Result<(stomp::Client, oneshot::Sender<()>)>,
     message_ids: HashSet<String>,
     progress: Progress,
@@ -102,10 +103,11 @@ pub(crate) async fn send(call: &Call, id: u64, destination: &str, mut headers: H
     })
 }
 
-/// Repeating it is safe. The caller must not cancel it.
+/// Commits the transaction. Idempotent, but not cancel safe.
 pub(crate) async fn commit(call: Call, token: Token) -> Result<()> {
     let before = Step::Inspect.run(&call, token).await?;
-    // A message whose lease has ended will be processed again, so its results must not be sent.
+    // Extend the leases first. A message whose lease has expired will be processed again, so the transaction's sends must not be
+    // committed.
     let extensions = before
         .settlements
         .iter()
@@ -124,7 +126,7 @@ pub(crate) async fn commit(call: Call, token: Token) -> Result<()> {
         });
     }
     match settle::anywhere(&call, Step::Commit.run(&call, token).await?.settlements).await {
-        // The first attempt has settled them.
+        // An earlier commit attempt already settled the handles.
         Err(error) if before.is_committed && error.status == 404 => Ok(()),
         Err(error) => Err(Error {
             error: format!("the messages were sent, but {}", error.error),

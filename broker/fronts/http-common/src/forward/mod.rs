@@ -23,7 +23,7 @@ use crate::caller::Caller;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
-    /// Nothing took effect.
+    /// The request had no effect.
     #[error("the node that handles this request is unreachable, or the cluster is being upgraded")]
     Unreachable,
     #[error("the node that handles this request stopped responding; the outcome is unknown")]
@@ -39,7 +39,7 @@ impl From<ForwardError> for Rejection {
     }
 }
 
-/// Names a principal for [`Relay::principal`] on another node.
+/// Encodes a principal's identity, which [`Relay::principal`] resolves on another node.
 pub fn identity(principal: &Principal) -> Identity {
     Identity {
         account: principal.account().name.clone(),
@@ -48,10 +48,11 @@ pub fn identity(principal: &Principal) -> Identity {
 }
 
 impl Caller {
-    /// Runs `request` through the same API on `node`, as the same user. Dropping the future or the response cancels the handler there.
+    /// Runs `request` through the same API on `node`, as the same user. Dropping the future or the response cancels the handler
+    /// there.
     ///
     /// # Errors
-    /// A request is forwarded at most once, and only when format 5 is active.
+    /// [`ForwardError::Unreachable`] also if the request was already forwarded once, or format 5 is not active.
     pub async fn forward(&self, node: u64, request: Request) -> Result<Response, ForwardError> {
         let relay = self
             .front

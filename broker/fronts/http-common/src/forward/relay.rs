@@ -24,14 +24,14 @@ use super::{decode, encode};
 use crate::caller::Caller;
 use crate::front::Front;
 
-/// A pull is answered within this time, well before the call times out.
+/// Maximum wait before responding to a pull, well below the call's timeout.
 const PULL_WAIT: Duration = Duration::from_secs(6);
 /// An exchange that is not pulled for this long is cancelled.
 const ABANDONED: Duration = Duration::from_secs(30);
 /// Chunks that are ready are combined up to this size.
 const PART_BYTES: usize = 64 << 10;
 
-/// Each waiting pull occupies one of a link's calls, which replication needs too.
+/// Limit on concurrent exchanges. Each waiting pull occupies one of a peer link's call slots, which replication also needs.
 const MAX_EXCHANGES: usize = 16_384;
 
 type Pull = oneshot::Sender<ForwardResponse>;
@@ -47,7 +47,7 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Forwarded requests run on the current runtime.
+    /// Starts serving forwarded requests, which run on the current runtime.
     pub fn start(streams: &Arc<Streams>, node: &Arc<Node>, access: &Arc<Access>) -> Arc<Self> {
         let relay = Arc::new(Self {
             streams: Arc::clone(streams),
@@ -58,9 +58,10 @@ impl Relay {
             exchanges: Mutex::default(),
         });
         streams.serve_call(&relay, |relay: Arc<Self>, call: ForwardRequest| {
-            // Outside the future, so that a cancellation cannot overtake its request.
+            // Call `pull` outside the future, so that a cancellation cannot overtake its request.
             let part = relay.pull(call);
-            // No response would mean that nothing took effect. After an empty part, the next pull fails instead.
+            // Returning no response would tell the caller that the request had no effect. Return an empty part instead; the next
+            // pull then fails.
             async move { Some(part?.await.unwrap_or_default()) }
         });
         relay

@@ -1,4 +1,4 @@
-//! Advisories about leaders, quorums and nodes. The system account gets all of them.
+//! Advisories about leaders, quorums and nodes. The system account receives all of them.
 
 use mainstem_streams::{ClusterEvent, StreamRef};
 use serde_json::{Value, json};

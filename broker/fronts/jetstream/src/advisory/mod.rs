@@ -279,7 +279,7 @@ fn event(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
     serde_json::to_vec(&event).unwrap_or_default()
 }
 
-/// 22 letters and digits, as long as nats-server's ids.
+/// 22 alphanumeric characters, the length of nats-server's IDs.
 pub(super) fn id() -> String {
     let letters = rand::rng().sample_iter(rand::distr::Alphanumeric);
     letters.take(22).map(char::from).collect()

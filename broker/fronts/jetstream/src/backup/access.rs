@@ -1,4 +1,4 @@
-//! Who may run a transfer, and what its archive may contain. A reload applies to running transfers.
+//! Authorizes transfers and the contents of their archives. A reload also applies to running transfers.
 
 use std::sync::Arc;
 
@@ -88,7 +88,8 @@ impl Requester {
         Ok(())
     }
 
-    /// Checks the messages of a backup. A cluster's is an operator's, and covers accounts to which its rules do not apply.
+    /// The permission check for the messages of a backup. A cluster backup is unrestricted: an operator runs it, and it covers
+    /// accounts to which the operator's rules do not apply.
     pub(super) fn reader(&self) -> Reader {
         if self.is_cluster {
             Reader::default()
@@ -107,7 +108,8 @@ impl Requester {
             || self.front.access.anonymous(Arc::clone(account)).is_some()
     }
 
-    /// An unrestricted user of a broker without further accounts can read and change all its data anyway.
+    /// Whether the user is unrestricted and the broker has no further accounts, so that the user can already read and change all
+    /// data.
     fn is_sole_tenant(&self) -> bool {
         !self.principal.is_restricted()
             && self

@@ -27,11 +27,11 @@ use super::{JetStream, advisory, json as api_json, now_ns};
 
 /// The subjects of restore chunks and flow control.
 pub(super) const FILTER: &str = "$JS.SNAPSHOT.>";
-/// Per account and node.
+/// Maximum number of concurrent transfers per account on a node.
 const MAX_TRANSFERS: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a request transfers. Without a stream, it is the whole cluster.
+/// The direction and scope of a backup or restore. Without a stream, it covers the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Transfer<'a> {
     pub(super) is_restore: bool,
@@ -113,7 +113,7 @@ impl Session {
         })
     }
 
-    /// A subject that nobody can guess.
+    /// Generates an unguessable subject.
     fn new_subject(&self, verb: &str) -> String {
         format!(
             "$JS.SNAPSHOT.{verb}.{}.{}",
@@ -170,7 +170,7 @@ impl Drop for Session {
     }
 }
 
-/// Errors that nats-server has no code for get that of the operation.
+/// Converts a backup error. Errors without a nats-server code get the operation's `err_code`.
 fn api_error(error: BackupError, err_code: u16, operation: &str) -> ApiError {
     match error {
         BackupError::Streams(Error::StreamNameInUse) => {

@@ -1,4 +1,4 @@
-//! Receives an archive as requests, one chunk each. An empty one ends it, and gets the result.
+//! Receives an archive as one request per chunk. An empty chunk ends the archive, and its response carries the result.
 
 use bytes::Bytes;
 use mainstem_streams::backup::{BackupError, Restore};
@@ -16,7 +16,7 @@ use crate::ops::stream_create;
 use crate::{json as api_json, now_ns};
 
 const QUEUED_CHUNKS: usize = 4;
-/// Keeps the last response within a client's limits.
+/// Keeps the final response within a client's payload limit.
 const MAX_WARNINGS: usize = 100;
 
 #[derive(Default, Deserialize)]
@@ -24,7 +24,7 @@ const MAX_WARNINGS: usize = 100;
 struct Options {
     /// A map, because a struct would also accept an array, which the guard does not read.
     config: serde_json::Map<String, Value>,
-    /// The archive has the state too.
+    /// Ignored, because the archive also contains the state.
     #[serde(rename = "state")]
     _state: Value,
 }
@@ -92,7 +92,7 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
 struct Receiver {
     session: Session,
     chunks: mpsc::Receiver<(Bytes, Bytes)>,
-    /// Of the chunk that has no response yet.
+    /// Reply subject of the chunk that awaits a response.
     reply: Bytes,
     bytes: u64,
 }

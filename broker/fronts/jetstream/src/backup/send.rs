@@ -32,10 +32,10 @@ struct Options {
     no_consumers: bool,
     chunk_size: i64,
     window_size: i64,
-    /// Checksums are always verified.
+    /// Ignored, because checksums are always verified.
     #[serde(rename = "jsck")]
     _check_messages: bool,
-    /// For a cluster.
+    /// Applies only to cluster backups.
     skip_unavailable: bool,
 }
 
@@ -113,7 +113,7 @@ struct Sender {
     to: String,
     ack_prefix: String,
     acks: mpsc::Receiver<()>,
-    /// Chunks that need not wait for an acknowledgement.
+    /// Number of chunks that can still be sent without waiting for an acknowledgement.
     credit: usize,
     chunk_bytes: usize,
     sent_bytes: u64,

@@ -15,12 +15,12 @@ use crate::tap::wants_newer;
 use crate::{advisory, headers, publish};
 
 const DEFAULT_MAX_MESSAGES: u64 = 1000;
-/// Open batches of a stream, and of the node.
+/// Default limits on open batches: per stream and per node.
 const DEFAULT_MAX_OPEN: (u64, u64) = (50, 1000);
 const MAX_BATCH_BYTES: usize = 32 << 20;
 const MAX_STAGED_BYTES: usize = 256 << 20;
 
-/// Commits the preceding messages, without the one that says so.
+/// `Nats-Batch-Commit` value that commits the preceding messages without storing the message that carries it.
 const END_OF_BATCH: &[u8] = b"eob";
 
 /// The batch headers of a message.
@@ -30,7 +30,7 @@ pub(super) struct Headers<'a> {
     seq: Option<&'a [u8]>,
     commit: Option<&'a [u8]>,
     has_level: bool,
-    /// There are other `Nats-*` headers.
+    /// Whether the message has other `Nats-*` headers.
     has_conditions: bool,
 }
 
@@ -91,7 +91,7 @@ impl Batch {
     }
 }
 
-/// Ends a batch: the error, and the reason for an advisory.
+/// An error that aborts a batch, and the reason for its advisory, if any.
 type Rejection = (ApiError, Option<&'static str>);
 
 fn incomplete() -> ApiError {

@@ -1,6 +1,6 @@
 //! Fast ingest: messages are stored as they arrive, and acknowledged at intervals that pace the publisher.
 //!
-//! One task per batch stores what has arrived and awaits the outcome, so nothing is in flight behind a refused message.
+//! One task per batch stores the queued messages and awaits the outcome, so no later message is in flight when one is refused.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::error::ApiError;
 use crate::tap::{REQUIRED_API_LEVEL, wants_newer};
 use crate::{headers, publish};
 
-/// Open batches of a stream, and of the node.
+/// Default limits on open batches: per stream and per node.
 const DEFAULT_MAX_OPEN: (u64, u64) = (1000, 50_000);
 /// Messages per acknowledgement, shared by the batches of a stream.
 const WINDOW: u64 = 500;
-/// The account's buffer pauses publishers before this many messages wait.
+/// Capacity of a batch's queue. The account's buffer limit pauses publishers before it is reached.
 const MAX_WAITING: usize = 1 << 17;
-/// Limits of what is stored at once.
+/// Limits on the messages stored in one step.
 const STEP_MESSAGES: usize = 2048;
 const STEP_BYTES: usize = 1 << 20;
 
@@ -124,7 +124,7 @@ struct Batch {
     /// All messages up to this batch sequence are stored, or were reported as missing or refused.
     seq: u64,
     acknowledged: u64,
-    /// Of the last stored message.
+    /// Stream sequence of the last stored message.
     stream_seq: u64,
 }
 
@@ -282,7 +282,7 @@ impl Batch {
         }
     }
 
-    /// Returns whether an acknowledgement is due, and then moves the interval towards this batch's share of the window.
+    /// Returns whether an acknowledgement is due. If so, moves the interval towards this batch's share of the window.
     fn advance(&mut self) -> bool {
         let intervals = (self.seq - self.acknowledged) / self.interval;
         if intervals > 0 {

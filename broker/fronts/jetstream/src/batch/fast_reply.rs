@@ -10,14 +10,14 @@ pub(super) enum Operation {
     Commit,
     /// Commits without storing this message.
     End,
-    /// Asks for an acknowledgement. Its sequence is that of the last message sent.
+    /// Requests an acknowledgement. Carries the sequence of the last message sent.
     Ping,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reply<'a> {
     pub(super) id: &'a [u8],
-    /// The most messages per acknowledgement that the client accepts.
+    /// The largest number of messages per acknowledgement that the client accepts.
     pub(super) flow: u64,
     pub(super) allows_gaps: bool,
     pub(super) seq: u64,

@@ -125,7 +125,7 @@ fn number(text: &[u8]) -> Option<u64> {
         .ok()
 }
 
-/// The required API level is not stored.
+/// Removes the `Nats-Required-Api-Level` header, which is not stored.
 fn without_level(block: &[u8]) -> Vec<u8> {
     let mut kept = headers::lines(block)
         .filter(|(name, _)| *name != REQUIRED_API_LEVEL.as_bytes())

@@ -30,7 +30,7 @@ impl<T> Open<T> {
             .map_or(0, |batches| batches.len() as u64)
     }
 
-    /// The last argument has the defaults for limits that are not configured.
+    /// Whether the stream or the node has reached its limit on open batches. The last argument holds the default limits.
     pub(super) fn is_full(
         &self,
         stream: StreamId,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::is_default;
 use super::time::Time;
 
-/// A consumer's configuration, as clients send it and as they get it back.
+/// A consumer's configuration, in requests and responses.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct ConsumerConfig {

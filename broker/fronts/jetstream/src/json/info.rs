@@ -1,4 +1,4 @@
-//! What the API says about streams, consumers and accounts.
+//! Response bodies that describe streams, consumers, accounts and stored messages.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +15,15 @@ use super::time::Time;
 use super::version;
 use crate::sources::Origins;
 
-/// How much an answer shows beside the thing itself.
+/// Whether a response adds the server's version to the configuration's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shown {
-    /// The thing, and which version serves it.
+    /// Adds the server's version and API level.
     Versions,
-    /// As it stands in a list.
+    /// Omits them, as list entries do.
     Listed,
 }
 
-/// A stream.
 #[derive(Debug, Serialize)]
 pub(crate) struct StreamInfo {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,24 +36,24 @@ pub(crate) struct StreamInfo {
     pub(crate) cluster: Option<ClusterInfo>,
     #[serde(flatten)]
     pub(crate) origins: Origins,
-    /// When it was asked.
+    /// Time of the request.
     #[serde(skip_serializing_if = "is_default")]
     ts: Time,
 }
 
-/// Who holds it, and who leads.
+/// The leader and replicas of a stream or consumer.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct ClusterInfo {
     #[serde(skip_serializing_if = "str::is_empty")]
     name: Box<str>,
-    /// Where there are replicas.
+    /// Set only for replicated groups.
     #[serde(skip_serializing_if = "str::is_empty")]
     raft_group: Box<str>,
     #[serde(skip_serializing_if = "str::is_empty")]
     leader: Box<str>,
     #[serde(skip_serializing_if = "is_default")]
     leader_since: Time,
-    /// What nodes tell each other counts for no account of clients.
+    /// Whether replication traffic counts towards the system account rather than the stream's.
     #[serde(skip_serializing_if = "is_default")]
     system_account: bool,
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -63,17 +62,17 @@ pub(crate) struct ClusterInfo {
     pub(crate) replicas: Vec<Replica>,
 }
 
-/// Nanoseconds since each other node was last heard of, by its number.
+/// Nanoseconds since the last activity of each peer, by node ID.
 pub(crate) type Silences = BTreeMap<String, u64>;
 
-/// A node that holds it and does not lead.
+/// A follower.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Replica {
     pub(crate) name: Box<str>,
     pub(crate) current: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) offline: bool,
-    /// Nanoseconds since it was last heard of.
+    /// Nanoseconds since its last activity.
     pub(crate) active: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) lag: u64,
@@ -81,7 +80,7 @@ pub(crate) struct Replica {
 }
 
 impl ClusterInfo {
-    /// A node that is alone leads.
+    /// Cluster info for a standalone node, which is its own leader.
     pub(crate) fn alone(leader: &str) -> Self {
         Self {
             leader: leader.into(),
@@ -89,7 +88,7 @@ impl ClusterInfo {
         }
     }
 
-    /// Says since when nothing was heard of each node.
+    /// Fills in each replica's time since its last activity.
     pub(crate) fn with_silences(mut self, silences: &Silences) -> Self {
         for replica in &mut self.replicas {
             replica.active = silences.get(&replica.peer).copied().unwrap_or(0);
@@ -166,7 +165,7 @@ impl From<streams::StreamSummary> for StreamState {
 }
 
 impl StreamInfo {
-    /// `now_ns`: when it was asked.
+    /// `now_ns` is the time of the request.
     pub(crate) fn new(info: streams::StreamInfo, shown: Shown, now_ns: u64) -> Self {
         let mut config = StreamConfig::from(info.config);
         if shown == Shown::Versions {
@@ -188,7 +187,7 @@ impl StreamInfo {
         }
     }
 
-    /// As a detail of monitoring, which shows the configuration only if asked to.
+    /// Converts to a `/jsz` stream detail, which includes the configuration only on request.
     pub(crate) fn into_detail(self, with_config: bool) -> Self {
         Self {
             config: self.config.filter(|_| with_config),
@@ -198,7 +197,6 @@ impl StreamInfo {
     }
 }
 
-/// A consumer.
 #[derive(Debug, Serialize)]
 pub(crate) struct ConsumerInfo {
     stream_name: String,
@@ -252,7 +250,7 @@ impl From<streams::SeqInfo> for Sequences {
 }
 
 impl ConsumerInfo {
-    /// `now_ns`: when it was asked.
+    /// `now_ns` is the time of the request.
     pub(crate) fn new(info: streams::ConsumerInfo, shown: Shown, now_ns: u64) -> Self {
         let pause_remaining = info.config.pause_until_ns.saturating_sub(now_ns);
         let pinned = info.pinned.as_ref();
@@ -288,7 +286,7 @@ impl ConsumerInfo {
     }
 }
 
-/// An account: what it uses and what it may use.
+/// An account's usage and limits.
 #[derive(Debug, Serialize)]
 pub(crate) struct AccountInfo {
     memory: u64,
@@ -315,7 +313,7 @@ struct AccountLimits {
     max_bytes_required: bool,
 }
 
-/// How often the API was used.
+/// API request counters.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct ApiStats {
     pub(crate) level: u32,
@@ -351,7 +349,6 @@ impl AccountInfo {
     }
 }
 
-/// A stored message.
 #[derive(Debug, Serialize)]
 pub(crate) struct StoredMessage {
     subject: String,
@@ -382,7 +379,7 @@ impl StoredMessage {
     }
 }
 
-/// Bytes, written in base64.
+/// Bytes that serialize as base64.
 #[derive(Debug)]
 struct Base64(bytes::Bytes);
 
@@ -398,7 +395,7 @@ impl Serialize for Base64 {
     }
 }
 
-/// Which part of a list an answer holds.
+/// Pagination fields of a list response.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct Paged {
     pub(crate) total: usize,
@@ -406,7 +403,7 @@ pub(crate) struct Paged {
     pub(crate) limit: usize,
 }
 
-/// Done.
+/// The body of a response that only reports success.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct Success {
     #[serde(skip_serializing_if = "is_default")]

@@ -1,4 +1,4 @@
-//! nats-server's JSON: the names, the order and the omissions that clients know.
+//! The JSON of the JetStream API, with nats-server's field names, field order and omissions.
 
 pub(crate) mod consumer;
 pub(crate) mod info;
@@ -18,7 +18,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// An answer of the API: what kind, then an error or what was asked for.
+/// The envelope of an API response: its type, an optional error, and the body.
 #[derive(Debug, Serialize)]
 struct Answer<'a, Body> {
     #[serde(rename = "type")]
@@ -29,8 +29,8 @@ struct Answer<'a, Body> {
     body: Body,
 }
 
-/// The answer as JSON. `kind` is its last part: `stream_info` for `io.nats.jetstream.api.v1.stream_info_response`. An
-/// error carries the empty body.
+/// Encodes a response. `kind` is the variable part of its type: `stream_info` for
+/// `io.nats.jetstream.api.v1.stream_info_response`. An error response has the default body.
 pub(crate) fn answer<Body: Serialize + Default>(kind: &str, result: &Result<Body, ApiError>) -> Vec<u8> {
     let kind = format!("io.nats.jetstream.api.v1.{kind}_response");
     let json = match result {
@@ -49,11 +49,10 @@ pub(crate) fn answer<Body: Serialize + Default>(kind: &str, result: &Result<Body
     json.unwrap_or_default()
 }
 
-/// Reads a request. Nothing at all is an object without fields; `null` is a field that is not there; an unknown field is
-/// an error if `strict`.
+/// Parses a request body. An empty body counts as `{}`, and `null` as an absent field.
 ///
 /// # Errors
-/// 10025
+/// 10025 for invalid JSON, or for an unknown field if `strict`.
 pub(crate) fn read<Body: DeserializeOwned + Default>(body: &[u8], strict: bool) -> Result<Body, ApiError> {
     if body.trim_ascii().is_empty() {
         return Ok(Body::default());
@@ -78,10 +77,10 @@ pub(crate) fn read<Body: DeserializeOwned + Default>(body: &[u8], strict: bool) 
     }
 }
 
-/// Reads a request that is only one if it begins as JSON does: anything else counts as nothing.
+/// Like [`read`], but a body that does not start with `{` or `[` counts as empty.
 ///
 /// # Errors
-/// 10025
+/// 10025 for invalid JSON.
 pub(crate) fn read_optional<Body: DeserializeOwned + Default>(
     body: &[u8],
     strict: bool,
@@ -92,7 +91,7 @@ pub(crate) fn read_optional<Body: DeserializeOwned + Default>(
     }
 }
 
-/// Nothing, or an object without fields.
+/// Whether the body is empty or an object without fields.
 pub(crate) fn is_empty(body: &[u8]) -> bool {
     let body = body.trim_ascii();
     body.is_empty()

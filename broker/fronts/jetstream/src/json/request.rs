@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::consumer::ConsumerConfig;
 use super::time::Time;
 
-/// A page of names or of details.
+/// A request for one page of stream or consumer names or details.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct List {
@@ -15,12 +15,11 @@ pub(crate) struct List {
 }
 
 impl List {
-    /// Only streams that capture something of it.
+    /// Restricts the list to streams whose subjects overlap this filter.
     pub(crate) fn filter(&self) -> Option<&str> {
         (!self.subject.is_empty()).then_some(&*self.subject)
     }
 
-    /// Items to skip.
     pub(crate) fn offset(&self) -> usize {
         usize::try_from(self.offset).unwrap_or(0)
     }
@@ -70,7 +69,7 @@ pub(crate) struct MessageDelete {
     pub(crate) no_erase: bool,
 }
 
-/// Which message, or which messages.
+/// Selects one or more stored messages.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct MessageGet {
@@ -87,7 +86,7 @@ pub(crate) struct MessageGet {
 }
 
 impl MessageGet {
-    /// Says which message.
+    /// Whether the request has any selector.
     pub(crate) fn is_set(&self) -> bool {
         self.seq > 0
             || !self.last_by_subj.is_empty()
@@ -96,14 +95,14 @@ impl MessageGet {
             || !self.multi_last.is_empty()
     }
 
-    /// Says which message in two ways that exclude each other.
+    /// Whether the request has mutually exclusive selectors.
     pub(crate) fn is_contradictory(&self) -> bool {
         let (seq, last) = (self.seq > 0, !self.last_by_subj.is_empty());
         let (time, next) = (self.start_time.is_some(), !self.next_by_subj.is_empty());
         (seq && (last || time)) || (last && (time || next))
     }
 
-    /// The one message that is asked for.
+    /// Converts to a query for a single message.
     pub(crate) fn one(&self) -> streams::GetMessage {
         let subject = || named(self.next_by_subj.clone());
         match (self.start_time, subject()) {
@@ -150,36 +149,36 @@ impl ConsumerCreate {
     }
 }
 
-/// A node is to have no replica of a stream any more, or is to leave the cluster.
+/// Removes a node from a stream's replicas, or from the cluster.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct RemovePeer {
-    /// Its name, or its number.
+    /// Node name or ID.
     pub(crate) peer: Box<str>,
-    /// Its number; the name does not count then.
+    /// Node ID. Takes precedence over `peer`.
     pub(crate) peer_id: Box<str>,
 }
 
-/// Something is to be done with a node.
+/// The body of a node administration request.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeOrder {
-    /// Its name, or its number.
+    /// Node name or ID.
     pub(crate) node: Box<str>,
-    /// It can not be reached.
+    /// Proceeds although the node is unreachable.
     pub(crate) force: bool,
-    /// Streams that it alone has are given up.
+    /// Accepts the loss of streams that only this node holds.
     pub(crate) accept_loss: bool,
 }
 
-/// Another node is to lead.
+/// A request to transfer leadership.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct StepDown {
     pub(crate) placement: Placement,
 }
 
-/// Which one.
+/// Constraints on the new leader.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Placement {
@@ -198,7 +197,7 @@ impl From<Placement> for streams::Placement {
     }
 }
 
-/// A client pulls.
+/// A pull request.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Next {
@@ -212,11 +211,11 @@ pub(crate) struct Next {
     pub(crate) min_ack_pending: i64,
     pub(crate) group: String,
     pub(crate) priority: i64,
-    /// A reader's window, as nodes pass it on: what it has seen, and its room.
+    /// The reader's flow control window, sent only between nodes: the last consumer sequence received, and the credit after it.
     pub(crate) mainstem_window: Option<(u64, u64)>,
 }
 
-/// A client wants a message again later.
+/// The argument of `-NAK`: the redelivery delay in nanoseconds.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Nak {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::is_default;
 use super::time::Time;
 
-/// A stream's configuration, as clients send it and as they get it back.
+/// A stream's configuration, in requests and responses.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct StreamConfig {
@@ -71,7 +71,7 @@ pub(crate) struct StreamConfig {
     allow_batched: bool,
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     pub(crate) metadata: Metadata,
-    /// Of the request, not of the stream: refuse what would be set right otherwise.
+    /// A request option, not stored: refuses values that would otherwise be adjusted.
     #[serde(skip_serializing)]
     pub(crate) pedantic: bool,
 }
@@ -128,7 +128,7 @@ struct Republish {
     headers_only: bool,
 }
 
-/// Which nodes may hold a stream.
+/// Constraints on the nodes that hold a stream.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Placement {
@@ -136,12 +136,12 @@ pub(crate) struct Placement {
     cluster: Box<str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tags: Vec<Box<str>>,
-    /// Who is to lead: of requests to hand the lead over, and refused here.
+    /// The preferred leader. Valid only in step-down requests, and refused here.
     #[serde(skip_serializing)]
     preferred: Box<str>,
 }
 
-/// What consumers of a stream get where they don't say.
+/// Defaults for the stream's consumers.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct ConsumerLimits {
@@ -193,7 +193,6 @@ impl StreamConfig {
         self.mirror.is_some()
     }
 
-    /// It says which node is to lead.
     pub(crate) fn prefers_a_leader(&self) -> bool {
         self.placement
             .as_ref()

@@ -53,7 +53,7 @@ fn answers_say_what_they_are() {
     );
 }
 
-/// What nats-server 2.14.5 answers for a stream and a consumer with defaults, versions left out.
+/// The expected JSON is nats-server 2.14.5's response for a stream and a consumer with defaults, without the version metadata.
 #[test]
 fn configurations_look_as_nats_servers() {
     let stream = r#"{"name":"S","subjects":["s.>"],"retention":"limits","max_consumers":-1,"max_msgs":-1,"max_bytes":-1,"max_age":0,"max_msgs_per_subject":-1,"max_msg_size":-1,"discard":"old","storage":"file","num_replicas":1,"duplicate_window":120000000000,"compression":"none","allow_direct":false,"mirror_direct":false,"sealed":false,"deny_delete":false,"deny_purge":false,"allow_rollup_hdrs":false,"consumer_limits":{},"allow_msg_ttl":false,"metadata":{"_nats.req.level":"0"}}"#;

@@ -1,14 +1,14 @@
-//! Times as Go writes and reads them in JSON: RFC 3339 with as many digits of the second as needed.
+//! Timestamps in Go's JSON format: RFC 3339 with only as many fractional digits as needed.
 
 use mainstem_text::time;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A moment in nanoseconds since the Unix epoch. 0: never.
+/// Nanoseconds since the Unix epoch. 0 means unset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Time(pub(crate) u64);
 
 impl Time {
-    /// As text, in UTC.
+    /// Formats the time in UTC.
     pub(crate) fn text(self) -> String {
         time::format_nanos(self.0)
     }

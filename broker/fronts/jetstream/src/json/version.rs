@@ -1,19 +1,19 @@
-//! What nats-server notes in the metadata of streams and consumers: the API level that one needs, which is stored, and
-//! its own version and level, which are only shown.
+//! nats-server's version metadata on streams and consumers. The required API level is stored. The server's version and API level
+//! are only added to responses.
 
 use mainstem_streams::config::{
     AckPolicy, ConsumerConfig, Metadata, PersistMode, PriorityPolicy, StreamConfig,
 };
 use wire_nats::NATS_VERSION;
 
-/// Level of the API that is served.
+/// The JetStream API level that this server supports.
 pub const API_LEVEL: u32 = 4;
 
 const REQUIRED: &str = "_nats.req.level";
 const VERSION: &str = "_nats.ver";
 const LEVEL: &str = "_nats.level";
 
-/// Notes the level that a stream needs. What only answers show is taken out.
+/// Records the API level that a stream requires, and removes the response-only keys.
 pub(crate) fn mark_stream(config: &mut StreamConfig) {
     let is_async = config.persist_mode == PersistMode::Async;
     let required = if config.allow_batched {
@@ -28,7 +28,7 @@ pub(crate) fn mark_stream(config: &mut StreamConfig) {
     mark(&mut config.metadata, required);
 }
 
-/// Notes the level that a consumer needs.
+/// Records the API level that a consumer requires, and removes the response-only keys.
 pub(crate) fn mark_consumer(config: &mut ConsumerConfig) {
     let required = if config.ack_policy == AckPolicy::FlowControl {
         "4"
@@ -46,7 +46,7 @@ fn mark(metadata: &mut Metadata, required: &str) {
     metadata.insert(REQUIRED.into(), required.into());
 }
 
-/// Adds what only answers show.
+/// Adds the response-only keys.
 pub(crate) fn show(metadata: &mut Metadata) {
     metadata.insert(VERSION.into(), NATS_VERSION.into());
     metadata.insert(LEVEL.into(), API_LEVEL.to_string().into());

@@ -1,4 +1,4 @@
-//! The cluster's part of what monitoring shows, and its health.
+//! The cluster section of JetStream monitoring, and the cluster health check.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -10,11 +10,11 @@ use serde::Serialize;
 use crate::JetStream;
 use crate::json::info::{Replica, Silences};
 
-/// Looks at a group that nobody leads, and the time between two: handing it over takes less than that.
+/// Number of checks before a problem is reported, and the delay between them. A leadership transfer takes less time than that.
 const LOOKS: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The group of names: who leads it, and, as that node sees them, who else is part of it.
+/// The metadata group's leader and, if this node is the leader, its followers.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct MetaCluster {
     name: String,
@@ -28,7 +28,7 @@ pub(super) struct MetaCluster {
     pending: u64,
 }
 
-/// `None`: the node is alone.
+/// Returns `None` on a standalone node.
 pub(super) fn meta(jetstream: &JetStream) -> Option<MetaCluster> {
     let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
     let group = streams.names_group();
@@ -49,7 +49,7 @@ pub(super) fn meta(jetstream: &JetStream) -> Option<MetaCluster> {
     })
 }
 
-/// This node leads the group of names, or is alone.
+/// Whether this node leads the metadata group or is standalone.
 pub(super) fn leads_names(jetstream: &JetStream) -> bool {
     let streams = jetstream.streams();
     streams.is_some_and(|streams| !streams.is_clustered() || streams.names_group().leads)
@@ -75,7 +75,7 @@ impl JetStream {
         meta(self).map(|meta| meta.replicas).unwrap_or_default()
     }
 
-    /// Since when nothing was heard of each other node.
+    /// The time since each peer's last activity.
     pub(crate) fn silences(&self) -> Silences {
         let routes = self
             .front
@@ -91,7 +91,7 @@ impl JetStream {
     }
 }
 
-/// Groups here of which other nodes have replicas as well.
+/// Counts this node's groups that have more than one member.
 pub(super) fn shared_groups(streams: &Streams) -> usize {
     let groups = streams.groups();
     groups.iter().filter(|group| group.members.len() > 1).count()
@@ -105,7 +105,7 @@ pub(super) fn health(jetstream: &Arc<JetStream>) -> HealthCheck {
     })
 }
 
-/// A problem counts if it does not go away in a moment.
+/// Reports a problem only if it persists through `MAX_CHECKS` checks.
 async fn check(jetstream: &JetStream, request: &Request) -> Result<(), Unhealthy> {
     let mut looks = 1;
     while let Some(problem) = problem(jetstream, request) {
@@ -118,7 +118,7 @@ async fn check(jetstream: &JetStream, request: &Request) -> Result<(), Unhealthy
     Ok(())
 }
 
-/// What keeps this node from doing its part in the cluster.
+/// Describes the first problem that makes this node unhealthy in the cluster, if any.
 fn problem(jetstream: &JetStream, request: &Request) -> Option<String> {
     let is_set = |switch: &str| request.query.bool(switch).unwrap_or_default();
     if ["js-server-only", "js-enabled-only", "js-enabled"]

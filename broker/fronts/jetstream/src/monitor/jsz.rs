@@ -15,12 +15,12 @@ use crate::json::time::Time;
 use crate::now_ns;
 use crate::{JetStream, RequestLimits};
 
-/// Accounts in an answer, where the query does not say.
+/// Default number of accounts in a response.
 const ACCOUNTS_LIMIT: usize = 1024;
-/// Consumers that are asked for at once.
+/// Page size for listing consumers.
 const PAGE: usize = 256;
 
-/// The query.
+/// Query parameters of `/jsz`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Options {
     account: Option<String>,
@@ -28,9 +28,9 @@ pub(super) struct Options {
     streams: bool,
     consumers: bool,
     config: bool,
-    /// How much of it this node leads.
+    /// Includes the number of streams and consumers that this node leads.
     raft: bool,
-    /// Only whoever leads the group of names answers.
+    /// Responds only on the leader of the metadata group.
     pub(super) leader_only: bool,
     offset: usize,
     limit: usize,
@@ -56,7 +56,7 @@ impl Options {
     }
 }
 
-/// The answer.
+/// The `/jsz` response.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Jsz {
     #[serde(flatten)]
@@ -103,7 +103,7 @@ struct StreamDetail {
 }
 
 impl Jsz {
-    /// What a node says that has no streams.
+    /// The response of a node without JetStream.
     pub(super) fn disabled(front: &FrontContext) -> Self {
         Self {
             server_id: front.server_id.clone(),
@@ -121,7 +121,7 @@ pub(super) async fn jsz(jetstream: &JetStream, options: &Options) -> Jsz {
         let here = streams.as_ref().map(|streams| streams.streams_here(name));
         (name.clone(), here.unwrap_or_default())
     };
-    // Each node shows what it holds.
+    // Each node reports only its local replicas.
     let mut here: BTreeMap<String, Vec<mainstem_streams::StreamInfo>> = used.iter().map(of_account).collect();
     let is_led = |info: &&mainstem_streams::StreamInfo| {
         let cluster = info.cluster.as_ref();
@@ -137,7 +137,7 @@ pub(super) async fn jsz(jetstream: &JetStream, options: &Options) -> Jsz {
         limits: Some(jetstream.config.limits),
         streams: here.values().map(Vec::len).sum(),
         streams_leader: led().count(),
-        // A consumer is led where its stream is.
+        // A consumer has the same leader as its stream.
         consumers_leader: led().map(|info| info.state.consumers).sum(),
         consumers: used.iter().map(|(_, info)| info.consumers).sum(),
         messages: here.values().flatten().map(|info| info.state.msgs).sum(),
@@ -177,7 +177,7 @@ async fn detail(
         stats: Stats {
             memory: info.memory_bytes,
             storage: info.store_bytes,
-            // No limit is -1, which nats-server shows as the largest number.
+            // "Unlimited" is -1, which nats-server reports as `u64::MAX`.
             reserved_memory: info.limits.max_memory_bytes as u64,
             reserved_storage: info.limits.max_store_bytes as u64,
             api: ApiStats {
@@ -220,7 +220,7 @@ async fn stream_details(
     details
 }
 
-/// Only the node that leads knows how far consumers are.
+/// Lists all consumers of a stream. Only the leader knows their progress.
 async fn all_consumers(streams: &Streams, account: &str, stream: &str) -> Vec<ConsumerInfo> {
     let mut details = Vec::new();
     loop {

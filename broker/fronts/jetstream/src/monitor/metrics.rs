@@ -8,13 +8,13 @@ use mainstem_streams::{ConsumerInfo, StreamInfo, Streams};
 
 use crate::{FrontContext, JetStream};
 
-/// Streams that have metrics of their own, and as many consumers: those that come first by account and name. A label for
-/// each of more would cost more than it tells.
+/// Maximum number of streams, and of consumers, with their own time series, to bound label cardinality. The first ones by
+/// account and name are chosen.
 const MAX_LABELS: usize = 1000;
-/// Streams or consumers that are asked for at once.
+/// Page size for listing streams and consumers.
 const PAGE: usize = 256;
 
-/// Collects them, while JetStream is served.
+/// The source of JetStream metrics. Yields none while JetStream is disabled.
 pub(super) struct Metrics(pub(super) Arc<FrontContext>);
 
 impl MetricSource for Metrics {
@@ -65,20 +65,21 @@ fn of_the_api(jetstream: &JetStream) -> Vec<Family> {
     ]
 }
 
-/// What has metrics of its own, each with its account; a consumer with the last sequence of its stream.
+/// The streams and consumers that get their own time series, each with its account. Consumers also carry their stream's last
+/// sequence.
 #[derive(Default)]
 struct Shown {
     streams: Vec<(String, StreamInfo, Option<Behind>)>,
     consumers: Vec<(String, ConsumerInfo, u64)>,
 }
 
-/// What is before the consumers of one stream.
+/// The combined backlog of one stream's consumers.
 #[derive(Clone, Copy, Default)]
 struct Behind {
-    /// Of all together.
+    /// Summed over all consumers.
     pending: u64,
     ack_pending: u64,
-    /// Of the slowest.
+    /// Lag of the slowest consumer.
     lag: u64,
 }
 
@@ -90,7 +91,7 @@ impl Behind {
     }
 }
 
-/// Sequences from the last that is acknowledged with all before it to the stream's last.
+/// Distance from the consumer's ack floor to the stream's last sequence.
 fn lag(consumer: &ConsumerInfo, last_seq: u64) -> u64 {
     last_seq.saturating_sub(consumer.ack_floor.stream)
 }
@@ -112,7 +113,7 @@ async fn collect(streams: &Streams, account: &str, shown: &mut Shown) {
     }
 }
 
-/// `None`: the stream has more consumers than are shown.
+/// Collects a stream's consumers and returns their backlog, or `None` if not all of them were collected.
 async fn collect_consumers(
     streams: &Streams,
     account: &str,
@@ -172,7 +173,7 @@ impl Shown {
         ]
     }
 
-    /// Streams all of whose consumers are shown.
+    /// Backlog metrics of the streams whose consumers were all collected.
     fn behind(&self) -> Vec<Family> {
         let family = |name: &'static str, help: &'static str, value: fn(Behind) -> u64| {
             let known = self

@@ -1,4 +1,4 @@
-//! JetStream as monitoring shows it: `/jsz`, its part of `/varz`, health of one stream or consumer, and metrics.
+//! JetStream monitoring: `/jsz`, its section of `/varz`, stream and consumer health checks, and metrics.
 
 mod cluster;
 mod jsz;
@@ -16,10 +16,11 @@ use super::json::info::ApiStats;
 use super::json::is_default;
 use super::{FrontContext, JetStream, RequestLimits};
 
-/// What a node says that is asked only if it leads the group of names. Among several that are asked, it is to be silent.
+/// The error for a `leader-only` request on a node that does not lead the metadata group. If the request was broadcast, such a
+/// node sends no response.
 pub const NOT_LEADER: &str = "filtered response: not leader";
 
-/// Serves `/jsz`, the metrics and the health checks, of the JetStream that there is when somebody asks.
+/// Registers `/jsz`, `/raftz`, the metrics and the health checks. They look up the JetStream service on each request.
 pub fn register(registry: &mut Registry, front: &Arc<FrontContext>) {
     let served = Arc::clone(front);
     let answer = move |request: Request| {
@@ -57,7 +58,7 @@ pub fn register(registry: &mut Registry, front: &Arc<FrontContext>) {
     registry.health("STREAM", if_served(front, health));
 }
 
-/// All is well where there is no JetStream.
+/// Wraps a health check so that it passes while JetStream is disabled.
 fn if_served(front: &Arc<FrontContext>, check: fn(&Arc<JetStream>) -> HealthCheck) -> HealthCheck {
     let front = Arc::clone(front);
     Arc::new(move |request| match front.jetstream() {
@@ -66,7 +67,7 @@ fn if_served(front: &Arc<FrontContext>, check: fn(&Arc<JetStream>) -> HealthChec
     })
 }
 
-/// The part of `/varz`.
+/// The `jetstream` section of `/varz`.
 #[derive(Clone, Debug, Serialize)]
 pub struct JetStreamVarz {
     config: Config,
@@ -77,7 +78,7 @@ pub struct JetStreamVarz {
 }
 
 impl JetStreamVarz {
-    /// Where it is stored concerns this machine alone.
+    /// Clears the store directory, which is meaningful only on this machine.
     pub fn without_folder(self) -> Self {
         let config = Config {
             store_dir: String::new(),
@@ -87,14 +88,13 @@ impl JetStreamVarz {
     }
 }
 
-/// Settings.
 #[derive(Clone, Debug, Default, Serialize)]
 struct Config {
     max_memory: u64,
     max_storage: u64,
     #[serde(skip_serializing_if = "String::is_empty")]
     store_dir: String,
-    /// What is acknowledged is synced.
+    /// Always true: writes are synced before they are acknowledged.
     #[serde(skip_serializing_if = "is_default")]
     sync_always: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,7 +103,7 @@ struct Config {
     strict: bool,
 }
 
-/// What is used.
+/// Resource usage.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct Stats {
     memory: u64,
@@ -154,7 +154,7 @@ impl JetStream {
         }
     }
 
-    /// Accounts that have JetStream and what they use, in the order of their names.
+    /// The usage of each account that has JetStream, sorted by name.
     fn used(&self) -> Vec<(String, AccountInfo)> {
         let Some(streams) = self.streams() else {
             return Vec::new();
@@ -180,7 +180,7 @@ fn health(jetstream: &Arc<JetStream>) -> HealthCheck {
     })
 }
 
-/// JetStream serves; so do the account, the stream and the consumer that the query names.
+/// Checks that JetStream is running, and that the account, stream and consumer named in the query exist.
 async fn check(jetstream: &JetStream, request: &Request) -> Result<(), Unhealthy> {
     let query = &request.query;
     let is_set = |switch: &str| query.bool(switch).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `/raftz`: the groups of which this node has replicas.
+//! `/raftz`: the Raft groups that have a replica on this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use serde::Serialize;
 
 use crate::JetStream;
 
-/// nats-server's name of the group of names.
+/// nats-server's name for the metadata group.
 const META: &str = "_meta_";
 
-/// Groups by account and name. A group holds streams of several accounts: it stands under the system account, or under
-/// the one that is asked for.
+/// Groups by account and name. A group holds streams of several accounts, so it is listed under the requested account, or else
+/// the system account.
 type Raftz = BTreeMap<String, BTreeMap<String, RaftGroup>>;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -29,7 +29,7 @@ struct RaftGroup {
     ever_had_leader: bool,
     term: u64,
     pindex: u64,
-    /// Streams that it holds.
+    /// Number of streams in the group.
     streams: usize,
     peers: BTreeMap<String, RaftPeer>,
 }
@@ -38,9 +38,9 @@ struct RaftGroup {
 struct RaftPeer {
     name: Box<str>,
     known: bool,
-    /// It can be reached from here.
+    /// Whether this node is connected to the peer.
     connected: bool,
-    /// Committed entries that it does not have, as the leader knows.
+    /// Number of committed entries that the peer lacks. Known only on the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     lag: Option<u64>,
 }

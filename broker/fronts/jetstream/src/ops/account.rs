@@ -1,4 +1,4 @@
-//! `INFO`: what the account uses and may use.
+//! `INFO`: the account's usage and limits.
 
 use super::Context;
 use crate::error::ApiError;

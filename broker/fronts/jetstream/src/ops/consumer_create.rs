@@ -48,7 +48,7 @@ pub(super) async fn create(
     Ok(Some(ConsumerInfo::new(info, Shown::Versions, now_ns())))
 }
 
-/// Takes the name from the subject, and holds the request to what the subject says.
+/// Takes the consumer's name from the subject, and checks that the configuration agrees with the subject.
 fn name(subject: ConsumerSubject<'_>, config: &mut ConsumerConfig) -> Result<(), ApiError> {
     let name = match subject {
         ConsumerSubject::Ephemeral { .. } => &config.name,
@@ -83,7 +83,7 @@ fn name(subject: ConsumerSubject<'_>, config: &mut ConsumerConfig) -> Result<(),
     Ok(())
 }
 
-/// A filter in the subject, by which permissions may go, is the filter.
+/// Checks that a filter in the subject equals the configured one, since permissions may rely on the subject.
 fn check_filter(filter: Option<&str>, config: &ConsumerConfig) -> Result<(), ApiError> {
     let Some(filter) = filter else { return Ok(()) };
     if !config.filter_subjects.is_empty() {

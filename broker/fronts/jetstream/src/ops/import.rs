@@ -1,4 +1,4 @@
-//! `STREAM.IMPORT`, by which a migration fills a stream that is marked as importing. Requests may be repeated.
+//! `STREAM.IMPORT`, which a migration uses to fill a stream that is marked as importing. Requests are idempotent.
 //!
 //! The body is a [`Head`] on one line, followed by messages: an [`Item`] on one line, and then its subject, headers and payload.
 
@@ -21,13 +21,14 @@ use crate::json::time::Time;
 use crate::json::version;
 use crate::now_ns;
 
-/// How far the origin's clock may be ahead. A stream's times must ascend, and a move passes them on to a whole group.
+/// Maximum lead of the origin's clock over this node's. A stream's timestamps must ascend, and a move carries them over to a
+/// whole group.
 const MAX_SKEW_NS: u64 = 60_000_000_000;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Head {
-    /// The sequence that the first message follows.
+    /// The sequence preceding the first message.
     previous: u64,
     /// Ranges of sequences to remove, both ends included.
     deleted: Vec<(u64, u64)>,
@@ -52,7 +53,7 @@ struct Schedules {
     next: Vec<(u64, Option<Time>)>,
 }
 
-/// The origin's consumer through which `stream` mirrors or sources this one.
+/// The consumer on the origin server through which `stream` mirrors or sources this stream.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Hold {
@@ -65,7 +66,7 @@ struct Hold {
 struct Item {
     seq: u64,
     time: Time,
-    /// Without them, only the last sequence is raised.
+    /// Lengths of the subject, headers and payload. If absent, the item only raises the last sequence.
     sizes: Option<[usize; 3]>,
 }
 
@@ -98,7 +99,8 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
         .ok_or(Error::StreamNotFound)?;
     let mut body = context.body();
     let head: Head = line(&mut body)?;
-    // A complete stream can still get the hold of an incomplete one. The state machine refuses it messages and consumers.
+    // A fully imported stream can still get a holding consumer for a stream that is still importing. The state machine refuses
+    // messages and other consumers for it.
     let holder = head
         .hold
         .as_ref()
@@ -193,7 +195,7 @@ fn batch(
                     "message {seq} has an invalid or reserved subject"
                 )));
             }
-            // As for a publish, so that no header is taken for a property of another protocol.
+            // Encode as for a publish, so that no header is mistaken for another protocol's property.
             block = mainstem_message::nats::encode(headers);
             let headers = &block[..];
             import.conditions = imported_conditions(config, headers, timestamp_ns);
@@ -267,8 +269,9 @@ async fn import_consumer(
         .await?)
 }
 
-/// Starts the holds of a mirror or source where the origin's consumer was. The feed then acknowledges what is copied already; a hold
-/// of its own would start after those messages, and leave them in the stream.
+/// Creates the holding consumers of a mirror or source at the position of the origin's consumer. The feed then acknowledges the
+/// messages that are already copied. A holding consumer created by the feed itself would start after them and leave them in the
+/// stream.
 async fn import_hold(
     context: &Context<'_>,
     level: Level5,
@@ -313,7 +316,7 @@ async fn next_seq(
     floor: u64,
 ) -> Result<u64, Error> {
     let at = |ns: u64| context.streams.seq_at(context.account, stream.name(), ns);
-    // A replicated consumer of nats-server shows no floor before its first acknowledgement.
+    // nats-server reports no ack floor for a replicated consumer before its first acknowledgement.
     Ok(match (floor, config.deliver_policy) {
         (0, DeliverPolicy::New) => at(created.0).await?,
         (0, DeliverPolicy::ByStartTime) => {

@@ -1,4 +1,4 @@
-//! `STREAM.LEADER.STEPDOWN`, `CONSUMER.LEADER.STEPDOWN` and `META.LEADER.STEPDOWN`: another node is to lead.
+//! `STREAM.LEADER.STEPDOWN`, `CONSUMER.LEADER.STEPDOWN` and `META.LEADER.STEPDOWN`: leadership transfers.
 
 use mainstem_streams::StepDownError;
 
@@ -7,14 +7,14 @@ use crate::error::ApiError;
 use crate::json::info::Success;
 use crate::json::request::StepDown;
 
-/// Has the stream's group led by another node, and with it whatever else the group holds.
+/// Transfers the leadership of the stream's group, and so of all streams in that group.
 pub(super) async fn stream(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
     require_cluster(context)?;
     context.streams.find(context.account, stream)?;
     step_down(context, stream).await
 }
 
-/// A consumer is where its stream is.
+/// Transfers the leadership of the stream's group, since a consumer has the same leader as its stream.
 pub(super) async fn consumer(
     context: &Context<'_>,
     stream: &str,

@@ -1,4 +1,4 @@
-//! The operations of the API, one file a family.
+//! Handlers of API operations, one file per family.
 
 mod account;
 mod consumer_control;
@@ -23,21 +23,21 @@ use super::error::ApiError;
 use super::json::{self, info::Success};
 use super::subject::Op;
 
-/// Names in an answer at most.
+/// Page size of name listings.
 const NAMES_LIMIT: usize = 1024;
-/// Details in an answer at most.
+/// Page size of detailed listings.
 const LIST_LIMIT: usize = 256;
 
-/// An answer, as it goes out.
+/// An encoded API response.
 pub(crate) struct Answer {
-    /// `None`: nothing is known that could be answered.
+    /// `None` if the outcome is unknown, in which case no response is sent.
     pub(crate) json: Option<Vec<u8>>,
     pub(crate) failed: bool,
-    /// Nobody could do it now, and nothing took effect.
+    /// Whether the service was temporarily unavailable, so that the request had no effect.
     pub(crate) is_unavailable: bool,
 }
 
-/// What an operation works with.
+/// The request and the services that a handler needs.
 struct Context<'a> {
     jetstream: &'a JetStream,
     streams: &'a Streams,
@@ -54,7 +54,7 @@ impl Context<'_> {
         json::read(self.body(), self.jetstream.config.strict)
     }
 
-    /// A body that is none of JSON counts as nothing.
+    /// Parses the body, treating one that does not look like JSON as empty.
     fn read_optional<Body: DeserializeOwned + Default>(&self) -> Result<Body, ApiError> {
         json::read_optional(self.body(), self.jetstream.config.strict)
     }
@@ -78,7 +78,7 @@ impl Context<'_> {
     }
 }
 
-/// Does what a request asks for.
+/// Executes a request on this node.
 pub(crate) async fn answer(jetstream: &Arc<JetStream>, request: &Request) -> Answer {
     let (streams, op) = (jetstream.streams(), Op::parse(&request.subject));
     let (Some(streams), Some(op)) = (streams, op) else {
@@ -93,7 +93,7 @@ pub(crate) async fn answer(jetstream: &Arc<JetStream>, request: &Request) -> Ans
     run(op, &context).await
 }
 
-/// A request that nobody can answer now.
+/// Builds the error response for a request that could not be dispatched.
 pub(crate) fn refuse(error: &ApiError) -> Answer {
     finish::<Success>("system", &Err(error.clone()))
 }
@@ -178,14 +178,14 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
         Op::ServerRemove => checked("meta_server_remove", context, nodes::remove_server(context)).await,
         Op::Nodes(verb) => nodes::answer(context, verb).await,
         Op::MetaStepDown => checked("meta_leader_stepdown", context, leaders::meta(context)).await,
-        // These never wait with the others.
+        // These operations have their own handlers and never reach this function.
         Op::Transfer(_) | Op::Next { .. } | Op::DirectGet { .. } | Op::DirectGetLast { .. } => {
             finish::<Success>("system", &Err(ApiError::bad_request()))
         }
     }
 }
 
-/// Runs an operation, unless the request may not have it.
+/// Runs an operation if the API level is supported and the account has JetStream, and encodes the result.
 async fn checked<Body: Serialize + Default>(
     kind: &str,
     context: &Context<'_>,

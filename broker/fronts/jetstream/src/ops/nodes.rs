@@ -1,4 +1,4 @@
-//! `SERVER.REMOVE`, `STREAM.PEER.REMOVE`, and our own `NODE.*`: what is to become of nodes.
+//! Node administration: `SERVER.REMOVE`, `STREAM.PEER.REMOVE`, and Mainstem's own `NODE.*`.
 
 use mainstem_streams::{NodeError, NodeInfo, NodeOrder, NodeState, Replication};
 use serde::Serialize;
@@ -11,7 +11,7 @@ use crate::json::request;
 use crate::ops::Answer;
 use crate::subject::NodeVerb;
 
-/// All nodes.
+/// The `NODE.LIST` response.
 #[derive(Debug, Default, Serialize)]
 struct Nodes {
     nodes: Vec<Node>,
@@ -21,7 +21,7 @@ struct Nodes {
 #[derive(Debug, Serialize)]
 struct Node {
     name: Box<str>,
-    /// Numbers this large do not fit all languages' integers.
+    /// A string, because 64-bit IDs do not fit every language's integers.
     id: String,
     address: Box<str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -30,14 +30,14 @@ struct Node {
     zone: Option<Box<str>>,
     state: &'static str,
     online: bool,
-    /// It votes in the group of names.
+    /// Whether it is a voter in the metadata group.
     voter: bool,
-    /// Groups that it has replicas of, or is to have.
+    /// Number of groups that have, or are assigned, a replica on it.
     replicas: usize,
-    /// Streams whose replicas it can not get rid of now.
+    /// Streams whose replicas cannot currently be moved off it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     stuck: Vec<String>,
-    /// The newest formats that it understands.
+    /// The newest format version that it supports.
     level: u32,
 }
 
@@ -65,12 +65,12 @@ impl From<NodeInfo> for Node {
     }
 }
 
-/// A step of evening out.
+/// The result of one rebalancing step.
 #[derive(Debug, Default, Serialize)]
 struct Evened {
-    /// Groups that are on their way.
+    /// Number of groups whose replicas are being moved.
     moving: usize,
-    /// The group that was set on its way now.
+    /// The group whose move this step started.
     #[serde(skip_serializing_if = "Option::is_none")]
     began: Option<u32>,
 }
@@ -130,8 +130,8 @@ async fn even_out(context: &Context<'_>) -> Result<Evened, ApiError> {
     })
 }
 
-/// A node that is there leaves when what it has is elsewhere; one that can not be reached is gone at once, unless something
-/// would be lost by that.
+/// Removes a node. A reachable node leaves once its replicas have moved. An unreachable one is removed immediately, unless that
+/// would lose data.
 pub(super) async fn remove_server(context: &Context<'_>) -> Result<Success, ApiError> {
     require_cluster(context)?;
     context.expect_body()?;
@@ -153,7 +153,7 @@ pub(super) async fn remove_server(context: &Context<'_>) -> Result<Success, ApiE
     Ok(Success::DONE)
 }
 
-/// The stream's replica on a node goes to another one, with those of all streams of its group.
+/// Moves the replica of the stream's group off a node. This affects all streams in that group.
 pub(super) async fn remove_peer(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
     require_cluster(context)?;
     context.expect_body()?;

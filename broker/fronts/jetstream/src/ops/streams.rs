@@ -8,14 +8,14 @@ use crate::error::ApiError;
 use crate::json::info::{ClusterInfo, Paged, StreamInfo, Success};
 use crate::json::request::{self, List};
 
-/// Subjects in an answer at most.
+/// Maximum number of subjects in a response.
 const SUBJECTS_LIMIT: usize = 100_000;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Names {
     #[serde(flatten)]
     paged: Paged,
-    /// Not an empty list where there is none.
+    /// `null` rather than an empty list if there are no streams.
     streams: Option<Vec<String>>,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Streams {
     #[serde(flatten)]
     paged: Paged,
     streams: Vec<StreamInfo>,
-    /// Those that nobody answers for.
+    /// Names of the streams that have no leader.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing: Vec<String>,
 }
@@ -75,7 +75,7 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Streams, ApiError> {
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Info {
-    /// Of the subjects, where they are asked for.
+    /// Pagination of the subjects, if they were requested.
     #[serde(flatten)]
     paged: Paged,
     #[serde(flatten)]

@@ -1,4 +1,5 @@
-//! A user's permissions, as ACLs and authorized operations. They are configuration: no request changes them.
+//! Reports a user's permissions as ACLs and authorized operations. They come from the configuration, so no request can change
+//! them.
 
 use mainstem_topics::{Operation, Topic};
 use wire_kafka::ErrorCode;
@@ -22,16 +23,16 @@ const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const ALLOW: i8 = 3;
 
-/// What everybody may do with the cluster.
+/// Cluster operations that every user is authorized for.
 pub(crate) const OF_CLUSTER: i32 = 1 << DESCRIBE | 1 << DESCRIBE_CONFIGS | 1 << IDEMPOTENT_WRITE;
 
-/// What a client is told, where it has asked.
+/// Returns the authorized operations if the client requested them, and otherwise Kafka's "omitted" value.
 pub(crate) fn if_asked(is_asked: bool, operations: impl FnOnce() -> i32) -> i32 {
     if is_asked { operations() } else { i32::MIN }
 }
 
 impl Context<'_> {
-    /// A bit for each operation.
+    /// Returns the authorized operations on `topic` as a bit mask.
     pub(crate) fn topic_operations(&self, topic: &Topic) -> i32 {
         let may = |operation| i32::from(self.may_administer(operation, &topic.config.name));
         (1 << DESCRIBE | 1 << DESCRIBE_CONFIGS)
@@ -47,7 +48,7 @@ impl Context<'_> {
         1 << READ | 1 << DESCRIBE | i32::from(self.may_delete_groups()) << DELETE
     }
 
-    /// What the user who asks may do with each topic that there is.
+    /// Lists the requesting user's permissions on each existing topic.
     pub(crate) fn describe_acls(&self, filter: &DescribeAclsRequest) -> DescribeAclsResponse {
         let Some(user) = self.principal().user() else {
             return DescribeAclsResponse {

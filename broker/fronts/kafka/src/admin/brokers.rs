@@ -1,4 +1,4 @@
-//! Where clients reach the nodes that speak Kafka. Each says its own address; the others ask, and remember it for a moment.
+//! Broker discovery. Each node reports its own Kafka addresses on request, and its peers cache them briefly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use tokio::time::{Instant, timeout};
 
 use crate::connection::Context;
 
-/// How long an answer is good, and how long one is waited for.
+/// How long peers' addresses are cached.
 const GOOD: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A node, as clients know it.
+/// A node as advertised to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Broker {
     pub(crate) id: i32,
@@ -25,25 +25,26 @@ pub(crate) struct Broker {
     pub(crate) rack: Option<String>,
 }
 
-/// The other nodes, as they said last.
+/// Cache of the other nodes' advertised addresses.
 #[derive(Default)]
 pub(crate) struct Brokers(Mutex<Known>);
 
 #[derive(Default)]
 struct Known {
-    /// Also of nodes that can not be reached now.
+    /// The last addresses reported by each node, including nodes that are currently unreachable.
     said: BTreeMap<u64, Advertised>,
-    /// When which nodes were asked.
+    /// The time of the last refresh, and the peers that it queried.
     asked: Option<(Instant, Vec<Reached>)>,
 }
 
-/// A node, and the address by which this one reaches it.
+/// A reachable node's ID and cluster address.
 type Reached = (u64, Box<str>);
 
 impl Known {
-    /// The brokers that clients are told of, where this node reaches so many of `nodes`. Those without the listener are left out.
+    /// Returns the peers to advertise on `listener`, omitting those that do not have it. `nodes` is the cluster size.
     fn told(&self, reached: &[Reached], nodes: usize, listener: usize) -> Vec<Broker> {
-        // It may be this node that is cut off. Clients forget who is not named, and would have nobody else to ask.
+        // In a minority, this node may be the partitioned one. Clients forget unlisted brokers and would have no other to try,
+        // so list them all.
         let is_minority = 2 * (reached.len() + 1) <= nodes;
         let is_told = |node: u64| is_minority || reached.iter().any(|(other, _)| *other == node);
         let told = self.said.iter().filter(|(node, _)| is_told(**node));
@@ -90,7 +91,7 @@ impl Brokers {
                 match answer {
                     Ok(Some(broker)) => drop(known.said.insert(*node, broker)),
                     Ok(None) => drop(known.said.remove(node)),
-                    // One that is busy is where it was.
+                    // Keep the cached address of a node that is slow to respond.
                     Err(_) => {}
                 }
             }
@@ -105,7 +106,7 @@ impl Brokers {
     }
 }
 
-/// Where another node takes clients; `None`: it takes none.
+/// Fetches a peer's advertised addresses; `None` if it does not serve Kafka.
 async fn ask(streams: &Streams, (node, address): &Reached) -> Result<Option<Advertised>, Error> {
     let asked = timeout(PATIENCE, streams.ask_front(*node, calls::address())).await;
     let answer = asked.map_err(|_| Error::OutcomeUnknown)??;

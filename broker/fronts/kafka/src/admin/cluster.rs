@@ -1,4 +1,5 @@
-//! What tools ask about the cluster. It places partitions and elects their leaders by itself, and tells so whoever wants to.
+//! Cluster administration requests. Replica placement and leader election are automatic, so requests to change them have no
+//! effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,7 @@ impl Context<'_> {
         mainstem_topics::cluster_id(self.streams)
     }
 
-    /// What the replicas of this node hold. All stand in one log.
+    /// Handles DescribeLogDirs with the sizes of this node's replicas, which all share one log.
     pub(crate) fn describe_sizes(&self, request: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
         let named: BTreeMap<_, _> = request
             .topics
@@ -97,7 +98,7 @@ impl Context<'_> {
         }
     }
 
-    /// Only what is so already can be had.
+    /// Handles AlterPartitionReassignments. Only the current assignment is accepted.
     pub(crate) fn reassign(
         &self,
         request: AlterPartitionReassignmentsRequest,

@@ -1,4 +1,4 @@
-//! Settings of topics, as clients see and change them.
+//! Describes and alters topic and broker configs.
 
 use mainstem_streams::config::StreamConfig;
 use mainstem_topics::error::Refused;
@@ -13,17 +13,17 @@ use wire_kafka::messages::{
 use crate::admin::topics::{MAX_DESCRIBED, too_many};
 use crate::connection::{Client, Context};
 
-/// What settings are of.
+/// Config resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
-/// What is to become of a setting.
+/// IncrementalAlterConfigs operations.
 const SET: i8 = 0;
 const RESET: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// Changes single settings.
+/// Handles IncrementalAlterConfigs, which changes individual settings.
 pub(crate) async fn alter(
     context: &Context<'_>,
     request: IncrementalAlterConfigsRequest,
@@ -62,7 +62,7 @@ fn altered(before: &StreamConfig, config: AlteredConfig) -> Result<(String, Opti
     }
 }
 
-/// Sets all settings: what is not named is as by default.
+/// Handles AlterConfigs, which replaces all settings: omitted ones revert to their defaults.
 pub(crate) async fn set(context: &Context<'_>, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut resources = Vec::with_capacity(request.resources.len());
     for resource in request.resources {

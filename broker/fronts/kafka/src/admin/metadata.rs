@@ -1,4 +1,4 @@
-//! Metadata: which topics there are, and which nodes lead their partitions.
+//! Metadata requests: the topics, and the leaders and replicas of their partitions.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::admin::acls::{OF_CLUSTER, if_asked};
 use crate::admin::brokers::{Broker, id_of};
 use crate::connection::Context;
 
-/// Partitions of one page.
+/// Maximum number of partitions in a DescribeTopicPartitions response.
 const PAGE: i32 = 2000;
 
 impl Context<'_> {
@@ -61,14 +61,14 @@ impl Context<'_> {
             throttle_ms: 0,
             brokers: brokers.collect(),
             cluster_id: Some(self.cluster_id()),
-            // Any node makes and removes topics.
+            // Any node can create and delete topics, so each reports itself as the controller.
             controller_id: id_of(streams.node_id()),
             topics,
             cluster_operations: if_asked(request.with_cluster_operations, || OF_CLUSTER),
         }
     }
 
-    /// The same in the order of names, a page at a time.
+    /// Handles DescribeTopicPartitions: topic metadata sorted by name, one page at a time.
     pub(crate) async fn page(
         &self,
         request: DescribeTopicPartitionsRequest,
@@ -138,7 +138,7 @@ fn paged(of: MetadataPartition) -> PagedPartition {
     }
 }
 
-/// A topic of that name, which is made if there is none and the client may do that.
+/// Looks up a topic, and creates it if it is missing and auto-creation is allowed.
 async fn find(context: &Context<'_>, name: &str, may_create: bool) -> Result<Topic, ErrorCode> {
     let create = may_create && context.client.front.config.load().auto_create;
     context.open_topic(name, create).await.map_err(|(error, _)| error)
@@ -159,7 +159,7 @@ fn describe(context: &Context<'_>, topic: &Topic, brokers: &[Broker]) -> Metadat
     }
 }
 
-/// A partition that nobody leads whom clients know.
+/// Metadata of a partition whose leader is unknown or not among the advertised brokers.
 fn unled() -> MetadataPartition {
     MetadataPartition {
         error: ErrorCode::LEADER_NOT_AVAILABLE,
@@ -168,7 +168,7 @@ fn unled() -> MetadataPartition {
     }
 }
 
-/// Who leads a stream, who has it, and who of them can be reached.
+/// Returns a partition's leader and replicas. Reachable replicas are reported as in sync, the others as offline.
 fn place(streams: &Streams, stream: &StreamRef, brokers: &[Broker]) -> MetadataPartition {
     let (place, epoch) = streams.place_and_epoch(stream);
     let leader = match place {

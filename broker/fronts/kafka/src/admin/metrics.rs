@@ -1,4 +1,4 @@
-//! The front's figures.
+//! Metrics of the Kafka frontend.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::front::Front;
 
 struct Metrics(Arc<Front>);
 
-/// Pairs of group and topic whose lag is told, those with the most first.
+/// Maximum number of (group, topic) pairs whose lag is exported. The largest lags are kept.
 const MAX_LAGS: usize = 1000;
-/// How long other nodes are waited for: without them there are the other figures.
+/// Timeout for collecting lag from other nodes. When it expires, the other metrics are still exported.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Adds the metrics of the front.
+/// Registers the frontend's metrics.
 pub fn register(registry: &mut Registry, front: &Arc<Front>) {
     registry.metrics(Arc::new(Metrics(Arc::clone(front))));
 }

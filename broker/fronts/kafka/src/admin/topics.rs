@@ -1,4 +1,4 @@
-//! Requests that make, grow and remove topics.
+//! CreateTopics, CreatePartitions and DeleteTopics.
 
 use mainstem_streams::config::StreamConfig;
 use mainstem_topics::TopicSpec;
@@ -13,7 +13,7 @@ use wire_kafka::messages::{
 use crate::admin::configs::{created, shown};
 use crate::connection::Context;
 
-/// Entries of a request whose results list all settings.
+/// Maximum number of entries in a request whose results list all settings.
 pub(crate) const MAX_DESCRIBED: usize = 20_000;
 pub(crate) const PLACED: &str = "manual replica assignment is not supported";
 
@@ -80,7 +80,7 @@ async fn create_one(
     context.create_topic(&spec, validate_only).await
 }
 
-/// Each of these partitions is wanted on all nodes, which is the one place that can be promised.
+/// Whether every replica assignment lists all brokers, the only placement that can be guaranteed.
 async fn are_everywhere(context: &Context<'_>, wanted: Vec<&Vec<i32>>) -> bool {
     if wanted.is_empty() {
         return true;

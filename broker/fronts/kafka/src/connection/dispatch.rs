@@ -1,4 +1,4 @@
-//! From requests to their answers.
+//! Dispatches requests to their handlers and encodes the responses.
 
 use std::ops::Deref;
 
@@ -20,10 +20,10 @@ use crate::error::Ended;
 use crate::publish::transactions;
 use crate::session::{groups, offset_fetch};
 
-/// By these clients know of KIP-848 and KIP-890.
+/// Features in ApiVersions, by which clients detect support for KIP-848 and KIP-890.
 const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
 
-/// What a request handler works with. It dereferences to the principal's topics.
+/// The context of a request handler. Dereferences to the topic service, scoped to the principal.
 pub(crate) struct Context<'a> {
     scope: Scope<'a>,
     pub(crate) client: &'a Client,
@@ -57,7 +57,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Handles an authenticated request other than Produce. Also returns what is worth reading ahead.
+    /// Handles an authenticated request other than Produce. For a Fetch, also returns the unsent remainder to read ahead.
     pub(super) async fn respond(
         &self,
         to: Reply,
@@ -150,7 +150,7 @@ async fn dispatch(context: &Context<'_>, to: Reply, body: Body<'_>) -> Result<Ve
         Api::DESCRIBE_LOG_DIRS => to.write(&context.describe_sizes(&body.read()?)),
         Api::ELECT_LEADERS => to.write(&context.elect(body.read()?)),
         Api::ALTER_PARTITION_REASSIGNMENTS => to.write(&context.reassign(body.read()?)),
-        // None can be begun.
+        // No reassignment is ever in progress.
         Api::LIST_PARTITION_REASSIGNMENTS => to.write(&ListPartitionReassignmentsResponse::default()),
         Api { key, .. } => {
             return Err(Ended::Unknown {
@@ -170,7 +170,7 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    /// Also returns the request's body.
+    /// Builds the response header for `request`, and also returns a reader of the request's body.
     pub(super) fn to<'a>(request: &Request<'a>) -> Result<(Self, Reader<'a>), Ended> {
         let Request {
             key,
@@ -201,8 +201,8 @@ impl Reply {
     }
 }
 
-/// A client that wants a version that is not served is answered in the first one, which all understand. That names no other
-/// request, so that it asks again: only later versions have the features.
+/// Handles ApiVersions. An unsupported version gets a version 0 response, which every client can parse. It lists only
+/// ApiVersions itself, so that the client retries with a later version, which carries the features.
 pub(super) fn versions(request: &Request<'_>) -> Vec<Bytes> {
     let error = match request.body {
         Some(_) => ErrorCode::NONE,

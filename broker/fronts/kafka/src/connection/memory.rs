@@ -12,9 +12,10 @@ use crate::error::Ended;
 
 /// Estimated memory of a list item and of its result.
 const ITEM_BYTES: usize = 256;
-/// The same for a result that lists a topic's settings.
+/// Estimated memory of a result that lists a topic's settings.
 const SETTINGS_BYTES: usize = 7 << 10;
-/// Admitted even when the budget is exhausted, so that ordinary clients stay connected.
+/// Requests and responses up to this size are admitted even when the budget is exhausted, so that ordinary clients stay
+/// connected.
 const SMALL_BYTES: usize = 256 << 10;
 
 pub(crate) struct Memory(Mutex<State>);
@@ -53,7 +54,7 @@ impl Memory {
             .ok_or(Ended::NoMemory)
     }
 
-    /// Charges `bytes` in addition to the request, and returns whether the budget has room.
+    /// Charges `bytes` in addition to the request, and returns whether the budget has capacity left.
     pub(crate) fn reserve(&self, bytes: usize) -> bool {
         let state = &mut *self.lock();
         state.charge.set(state.request_bytes + bytes);

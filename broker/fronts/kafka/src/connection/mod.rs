@@ -38,14 +38,14 @@ use crate::front::Front;
 use crate::listener::Listener;
 use crate::publish::produce;
 
-/// Produce requests that await their commit, and their total size.
+/// Limits on the number and total size of Produce requests that await their commit.
 const MAX_WAITING: usize = 64;
 const MAX_WAITING_BYTES: usize = 64 << 20;
-/// The same count for `acks=0`, whose producers do not limit their requests in flight.
+/// Replaces [`MAX_WAITING`] for `acks=0`, whose producers do not limit their requests in flight.
 const MAX_UNACKNOWLEDGED: usize = 16_384;
 const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
-/// What request handlers know of a connection.
+/// The connection state that is available to request handlers.
 pub(crate) struct Client {
     pub(crate) front: Arc<Front>,
     pub(crate) peer: SocketAddr,
@@ -57,7 +57,7 @@ pub(crate) struct Client {
     pub(crate) registration: Registration,
 }
 
-/// A Produce response, and the memory that its request holds.
+/// An encoded Produce response, and the bytes charged for its request.
 type Produced = Result<(Vec<Bytes>, usize), Ended>;
 
 struct Connection {
@@ -70,7 +70,7 @@ struct Connection {
     is_identified: bool,
 }
 
-/// Serves a connection until it ends.
+/// Serves a connection until it closes.
 pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: Accepted<()>) {
     let open = front.counts.open.fetch_add(1, Ordering::Relaxed);
     count(&front.counts.connections, 1);
@@ -151,7 +151,7 @@ impl Connection {
         }
     }
 
-    /// Sends the responses that one fsync completed in one write.
+    /// Writes `first` together with all other completed Produce responses, so that one fsync results in one write.
     async fn acknowledge(&mut self, first: Produced) -> Result<(), Ended> {
         let (mut responses, mut bytes) = first?;
         while let Some(Some(next)) = self.waiting.next().now_or_never() {
@@ -279,7 +279,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Lists the connection for operators, once it is authenticated.
+    /// Records the authenticated user and client ID in the connection registry.
     fn identify(&mut self, request: &Request<'_>) {
         if let Some(principal) = self.login.principal() {
             self.client
@@ -289,7 +289,7 @@ impl Connection {
         }
     }
 
-    /// The client's current permissions.
+    /// Returns the client's principal, after applying any pending reload.
     fn principal(&mut self, reply: Reply) -> Result<Principal, Ended> {
         self.login.refresh(&self.client)?;
         self.login

@@ -15,7 +15,7 @@ use super::{Client, Reply};
 use crate::config::KafkaConfig;
 use crate::error::Ended;
 
-/// As `allowed_connection_types` names it.
+/// The name of this protocol in `allowed_connection_types`.
 const CONNECTION_TYPE: &str = "KAFKA";
 const PLAIN: &str = "PLAIN";
 const BEARER: &str = "OAUTHBEARER";
@@ -29,7 +29,7 @@ pub(super) struct Login {
     stopping: watch::Receiver<bool>,
 }
 
-/// The SASL message that is due.
+/// The SASL message that is expected next.
 enum Step {
     None,
     Plain,
@@ -48,7 +48,8 @@ impl Client {
 }
 
 impl Login {
-    /// Admits a client that needs no SASL. Over the connection limit, its first request ends the connection.
+    /// Logs in a client that needs no SASL. If its account is at the connection limit, it stays unauthenticated and its first
+    /// request closes the connection.
     pub(super) fn new(client: &Client) -> Self {
         let front = &client.front;
         let (reloads, mut stopping) = (front.access.reloads(), front.stopping.subscribe());
@@ -224,13 +225,13 @@ async fn verify(
     Ok((login.wait().await?, String::new()))
 }
 
-/// `[authorization ID] NUL user NUL password`.
+/// Parses a PLAIN message: `[authorization ID] NUL user NUL password`.
 fn plain(message: &[u8]) -> Option<Credentials<'_>> {
     let mut parts = std::str::from_utf8(message).ok()?.split('\0').skip(1);
     Some(Credentials::password(parts.next()?, parts.next()?))
 }
 
-/// Fields separated by the byte 1, one of them `auth=Bearer TOKEN` (RFC 7628).
+/// Parses an OAUTHBEARER message (RFC 7628): fields separated by byte 0x01, one of which is `auth=Bearer TOKEN`.
 fn bearer(message: &[u8]) -> Option<Credentials<'_>> {
     let mut fields = std::str::from_utf8(message).ok()?.split('\x01');
     let (scheme, token) = fields

@@ -1,4 +1,4 @@
-//! A client's socket: whole frames in, pieces of answers out.
+//! A client's socket: reads complete request frames, and writes responses with vectored I/O.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -16,33 +16,34 @@ use wire_kafka::{Api, FRAME_LENGTH_BYTES, frame_bytes};
 use super::memory::poll_expired;
 use crate::error::Ended;
 
-/// Room for one read, and for what more a long frame is known to need: it is there when its bytes are.
+/// Minimum and maximum buffer space reserved for one read. The buffer for a large frame grows only as its bytes arrive.
 const READ_BYTES: usize = 16 << 10;
 const AHEAD_BYTES: usize = 1 << 20;
-/// Longest request other than Produce.
+/// Maximum size of a request other than Produce.
 const MAX_CONTROL_BYTES: usize = 8 << 20;
-/// Buffer size that an idle connection keeps, and one that has Produce requests in flight.
+/// Buffer size retained by an idle connection, and by a connection with Produce requests in flight.
 const KEPT_IDLE_BYTES: usize = 64 << 10;
 const KEPT_BUSY_BYTES: usize = 2 << 20;
-/// Slices of one write.
+/// Maximum number of slices in one vectored write.
 const MAX_SLICES: usize = 64;
 
 pub(crate) struct Socket {
     transport: Transport,
     input: BytesMut,
-    /// The start of a large frame, before `input`. Doubling one buffer would take several times the memory that is charged.
+    /// The leading parts of a large frame, which continues in `input`. Doubling a single buffer would use several times the
+    /// memory that is charged.
     parts: Vec<BytesMut>,
     /// The longest frame that `input` has held.
     peak_bytes: usize,
     charge: Charge,
-    /// Where TLS is unwrapped; empty where there is none.
+    /// Buffers for TLS decryption; empty on a plaintext connection.
     scratch: Vec<u8>,
     plain: Vec<u8>,
 }
 
 impl Socket {
     /// # Errors
-    /// The runtime can not watch it.
+    /// The socket cannot be registered with the runtime.
     pub(crate) fn new(accepted: Accepted<()>, charge: Charge) -> io::Result<Self> {
         let transport = Transport::new(accepted.stream, accepted.layers, accepted.place)?;
         Ok(Self {
@@ -59,10 +60,11 @@ impl Socket {
         })
     }
 
-    /// The next frame, behind its length. It stays charged until the next call. `held` is the memory of earlier requests. Cancel safe.
+    /// Returns the next frame without its length prefix. The frame stays charged until the next call. `held` is the memory of
+    /// earlier requests. Cancel safe.
     ///
     /// # Errors
-    /// The client is gone, or its frame is longer than that.
+    /// The client disconnected, or the frame exceeds `max_bytes`.
     pub(crate) async fn frame(&mut self, max_bytes: usize, held: usize) -> Result<Bytes, Ended> {
         let kept = if held > 0 {
             KEPT_BUSY_BYTES
@@ -110,7 +112,7 @@ impl Socket {
                 BytesMut::with_capacity(AHEAD_BYTES),
             ));
         } else {
-            // An announced length alone allocates little.
+            // Grow in proportion to the bytes received, so that a length prefix alone cannot cause a large allocation.
             let ahead = if self.parts.is_empty() {
                 64 * self.input.len()
             } else {
@@ -121,7 +123,7 @@ impl Socket {
         }
     }
 
-    /// Removes a complete frame of `whole` bytes, and returns it without its length.
+    /// Removes a complete frame of `frame_len` bytes from the buffer, and returns it without its length prefix.
     fn take(&mut self, whole: usize) -> Bytes {
         self.peak_bytes = self.peak_bytes.max(whole);
         let end = self.input.split_to(whole + self.input.len() - self.buffered());
@@ -165,7 +167,7 @@ impl Socket {
                 let decoded = read.await?;
                 self.input.extend_from_slice(&self.plain);
                 self.plain.clear();
-                // What TLS itself has to say does not wait for an answer of ours.
+                // Flush TLS protocol messages now, instead of with the next response.
                 match self.transport.flush_wire() {
                     Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error.into()),
                     _ => matches!(decoded, Decoded::Closed),
@@ -178,10 +180,10 @@ impl Socket {
         }
     }
 
-    /// Writes all of it. `patience`: how long the client may take nothing.
+    /// Writes all of `pieces`. `write_timeout` limits how long the socket may stay unwritable.
     ///
     /// # Errors
-    /// The client is gone, or does not read.
+    /// The client disconnected or is not reading.
     pub(crate) async fn write(&mut self, pieces: Vec<Bytes>, patience: Duration) -> Result<(), Ended> {
         let mut pieces = VecDeque::from(pieces);
         loop {
@@ -214,7 +216,7 @@ impl Socket {
         }
     }
 
-    /// Says good-bye. The socket needs [`linger`](mainstem_net::linger) where the client may still be sending.
+    /// Closes the transport. Pass the returned socket to [`linger`](mainstem_net::linger) if the client may still be sending.
     pub(crate) fn close(mut self) -> Option<(TcpStream, Option<Place>)> {
         self.transport.close(0, "")
     }

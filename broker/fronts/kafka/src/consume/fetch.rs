@@ -12,9 +12,9 @@ use wire_kafka::messages::{FetchRequest, FetchedPartition, FetchedTopic};
 use crate::connection::{Context, dedup};
 
 const MAX_WAIT_MS: i32 = 300_000;
-/// Response size when the request budget has no room for large ones.
+/// Response size limit when the request budget cannot cover a full-size response.
 const REDUCED_BYTES: usize = 1 << 20;
-/// Delay when it has no room at all.
+/// Retry delay when the request budget cannot cover even a reduced response.
 const BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) fn isolation(level: i8) -> Isolation {
@@ -86,14 +86,14 @@ pub(crate) async fn respond(
             };
             growths = fetch.ends.iter().filter_map(follow).collect();
             if growths.len() < fetch.ends.len() {
-                // One has left meanwhile, as the next look says.
+                // A partition was deleted or moved in the meantime. The next read reports it.
                 growths.clear();
             }
-            // What came before they were followed is seen by another look.
+            // Read again without waiting, to catch records that arrived before the watches were set up.
         } else {
             let grown = growths.iter_mut().zip(&fetch.ends);
             let grown = grown.map(|(growth, (_, end))| Box::pin(growth.reaches(end + 1)));
-            // Either way it is looked again.
+            // Read again after either new data or the timeout.
             let _ = timeout_at(until, select_all(grown)).await;
         }
     }

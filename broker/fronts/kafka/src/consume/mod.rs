@@ -1,4 +1,4 @@
-//! Reading partitions.
+//! Requests that read partitions and their offsets.
 
 pub(crate) mod fetch;
 pub(crate) mod offsets;

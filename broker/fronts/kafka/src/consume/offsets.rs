@@ -17,7 +17,7 @@ const BEGINNING: i64 = -2;
 const NEWEST: i64 = -3;
 const LOCAL_BEGINNING: i64 = -4;
 
-/// Where records are removed: every one that is there.
+/// The DeleteRecords offset that means all records.
 const ALL: i64 = -1;
 
 pub(crate) async fn answer(context: &Context<'_>, request: &ListOffsetsRequest) -> ListOffsetsResponse {
@@ -50,7 +50,7 @@ pub(crate) async fn answer(context: &Context<'_>, request: &ListOffsetsRequest) 
     }
 }
 
-/// Removes the first records of partitions.
+/// Handles DeleteRecords, which removes a prefix of each partition.
 pub(crate) async fn trim(context: &Context<'_>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for of_topic in request.topics {
@@ -81,7 +81,7 @@ pub(crate) async fn trim(context: &Context<'_>, request: DeleteRecordsRequest) -
     }
 }
 
-/// An offset, the time of its record if that was asked for, and its leader epoch. -1: there is none.
+/// Returns the requested offset, its record's timestamp (for lookups by time) and its leader epoch. Absent values are -1.
 async fn find(
     context: &Context<'_>,
     topic: Option<&Topic>,

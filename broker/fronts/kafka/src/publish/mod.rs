@@ -1,4 +1,4 @@
-//! Requests of producers.
+//! Producer requests.
 
 pub(crate) mod produce;
 pub(crate) mod transactions;

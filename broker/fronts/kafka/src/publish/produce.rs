@@ -1,4 +1,4 @@
-//! Produce.
+//! The Produce request.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::connection::Context;
 const BATCHES: i16 = 3;
 /// From this version on, a partition is added to a transaction by its first batch (KIP-890).
 const ENLISTS: i16 = 12;
-/// Invalid records that one response names.
+/// Maximum number of invalid records listed in one response.
 const MAX_RECORD_ERRORS: usize = 4096;
-/// Replaces a shorter timeout where Kafka would not wait for other replicas, and so would never time out.
+/// Minimum timeout for requests that Kafka would complete without waiting for replicas, and that would therefore never time out.
 const LOCAL_TIMEOUT_MS: i32 = 30_000;
 
 type Partition = (i32, Result<Appending, Refusal>);

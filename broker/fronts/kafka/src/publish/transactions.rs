@@ -12,7 +12,7 @@ use crate::connection::{Context, dedup};
 /// From this version on, EndTxn and TxnOffsetCommit follow KIP-890.
 const KIP_890: i16 = 5;
 
-/// Versions before `since` have one code for all wrong epochs.
+/// Maps `PRODUCER_FENCED` to `INVALID_PRODUCER_EPOCH` for request versions before `since`, which lack it.
 fn downgrade_fenced(context: &Context<'_>, error: &mut ErrorCode, since: i16) {
     if *error == ErrorCode::PRODUCER_FENCED && context.version < since {
         *error = ErrorCode::INVALID_PRODUCER_EPOCH;

@@ -13,7 +13,7 @@ use crate::admin::acls::if_asked;
 use crate::admin::brokers::id_of;
 use crate::connection::{Context, dedup};
 
-/// The caller of JoinGroup or ConsumerGroupHeartbeat. Only the former uses its capabilities.
+/// Describes the client for JoinGroup or ConsumerGroupHeartbeat. Only JoinGroup uses the version-dependent flags.
 pub(crate) fn caller(context: &Context<'_>) -> Caller {
     Caller {
         client_id: context.client_id.unwrap_or_default().to_owned(),

@@ -1,4 +1,4 @@
-//! OffsetFetch.
+//! The OffsetFetch request.
 
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
@@ -73,7 +73,7 @@ fn size(topic: &FoundOffsetsTopic) -> usize {
     size_of::<FoundOffsetsTopic>() + topic.name.len() + partitions.sum::<usize>()
 }
 
-/// Version 1 has no error code for the whole group.
+/// Sets `error` on every partition, because version 1 has no group-level error code.
 fn failed(topic: OffsetsTopic, error: ErrorCode) -> FoundOffsetsTopic {
     let one = |partition| FoundOffset {
         partition,

@@ -1,4 +1,4 @@
-//! A connection as the administration service lists it.
+//! Describes an MQTT connection for the connection registry.
 
 use front_common::census::{Listed, Profile, Subscribed};
 use mainstem_core::Conn;

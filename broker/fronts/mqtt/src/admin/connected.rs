@@ -84,7 +84,7 @@ async fn connected(front: &Front, wanted: &Wanted, from: u64, limit: usize) -> (
     (all, next)
 }
 
-/// Clients of the calling worker: the first `most` from a connection on.
+/// The calling worker's first `max` clients with a connection ID of at least `from`.
 fn connected_here(
     (account, client_id): (Option<AccountId>, Option<&str>),
     from: u64,
@@ -112,7 +112,7 @@ fn connected_here(
     pairs.filter_map(|pair| describe(&pair, subscriptions)).collect()
 }
 
-/// The clients of this node.
+/// The names of the clients connected to this node.
 async fn connected_names(front: &Front, account: AccountId) -> Vec<String> {
     let names = move |_: &_| {
         let Some(local) = Local::current() else {
@@ -128,7 +128,7 @@ async fn connected_names(front: &Front, account: AccountId) -> Vec<String> {
     front.node.ask_all(names).await.into_iter().flatten().collect()
 }
 
-/// The calling worker's connection of a name or a client ID.
+/// Finds the calling worker's connection for a name or a client ID.
 fn connection_of(local: &Local, account: AccountId, name: &str) -> Option<u64> {
     let clients = local.own.clients.borrow();
     let by_digest = || {
@@ -142,12 +142,12 @@ fn connection_of(local: &Local, account: AccountId, name: &str) -> Option<u64> {
         .copied()
 }
 
-/// A client that is connected here.
+/// Describes a client connected to the calling worker.
 fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<Found> {
     let facts = &pair.connection.facts;
     pair.connection.with_client(|client| {
         let outbox = &client.outbox;
-        // Those who are fed as messages come have all that is not queued.
+        // A client on live delivery has no backlog beyond its in-memory queue.
         let is_behind = matches!(outbox.state, Feed::Behind | Feed::Reading);
         let filters = match is_behind {
             true => client
@@ -173,7 +173,7 @@ fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<Found> {
                 address: Some(facts.peer.to_string()),
                 protocol: Some(version_name(client.version)),
                 since: time(Timestamp::try_from(facts.started_at).ok()),
-                // A client has half as much time again.
+                // The timeout is 1.5 times the keep alive.
                 keep_alive_s: Some(
                     client
                         .patience
@@ -193,7 +193,8 @@ fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<Found> {
     })
 }
 
-/// Cuts the client at this node; how many connections that were. With `forget` its session ends with the connection.
+/// Disconnects the client if it is on this node, and returns the number of connections closed. With `end_session`, its session
+/// ends too.
 async fn cut(node: &Node, account: AccountId, client_id: &str, forget: bool) -> usize {
     let client_id: Box<str> = client_id.into();
     let close = move |_: &_| {

@@ -1,4 +1,4 @@
-//! What is stored and no longer fits the configuration, said once at the start: a warning for each kind, with counts.
+//! Checks stored state against the configuration once at startup, and logs one warning with a count per kind of conflict.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,31 +17,31 @@ use crate::config::MqttConfig;
 use crate::connection::in_process;
 use crate::front::Front;
 
-/// How long it may take until somebody leads the streams.
+/// Time limit for waiting until the streams have leaders.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What does not fit, by kind.
+/// Counts of stored state that conflicts with the configuration, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Misfits {
-    /// Subscriptions that their clients may not have any more, and the sessions that they are of.
+    /// Subscriptions that are no longer authorized, and the sessions that contain them.
     denied: u64,
     sessions_with_denied: u64,
-    /// Subscriptions longer than `mqtt.max_topic` and `mqtt.max_topic_levels`.
+    /// Subscriptions that exceed `mqtt.max_topic` or `mqtt.max_topic_levels`.
     too_long: u64,
     /// Sessions with more subscriptions than `mqtt.max_subscriptions`.
     too_many: u64,
-    /// Sessions of users that are gone.
+    /// Sessions of deleted users.
     nobodys: u64,
-    /// Sessions that no build like this one has written.
+    /// Sessions that this build cannot decode.
     unreadable: u64,
-    /// Streams that may lose messages before sessions have them.
+    /// Streams with limits that can discard messages before sessions receive them.
     limited: u64,
-    /// Streams with fewer replicas than a cluster gives them.
+    /// Streams with fewer than three replicas although the cluster has enough nodes.
     alone: u64,
 }
 
-/// Looks at what this node answers for, as soon as it is known which node does.
+/// Waits for leader elections, then checks the streams that this node leads.
 pub(crate) async fn check(front: Weak<Front>, store: Weak<Store>) {
     let until = tokio::time::Instant::now() + PATIENCE;
     loop {
@@ -99,7 +99,7 @@ async fn misfits(front: &Front, store: &Store) -> Result<Misfits, Error> {
     Ok(misfits)
 }
 
-/// Who can resume a session of `user`.
+/// The principal that can resume a session of `user`, if it still exists.
 fn owner(access: &Access, account: &Arc<Account>, user: &str, client_id: Option<&str>) -> Option<Principal> {
     if user == in_process::USER {
         return Some(in_process::principal(Arc::clone(account)));
@@ -182,7 +182,7 @@ impl Misfits {
     }
 }
 
-/// Somebody has given it limits that the front does not make it with.
+/// Whether the stream has limits or restrictions that the frontend never sets.
 fn is_limited(config: &StreamConfig) -> bool {
     config.max_msgs > 0
         || config.max_bytes > 0

@@ -1,4 +1,4 @@
-//! The front's figures.
+//! Prometheus metrics of the MQTT frontend.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use crate::front::Front;
 
 struct Metrics(Arc<Front>);
 
-/// Adds the metrics of the front and `/mqttz`, and publishes `$SYS` topics from now on, on the runtime on which this is called.
+/// Registers the metrics and `/mqttz`, and spawns the `$SYS` publisher on the current runtime.
 pub fn register(registry: &mut Registry, front: &Arc<Front>, node_name: String) {
     registry.metrics(Arc::new(Metrics(Arc::clone(front))));
     registry.route("/mqttz", admin::handler(front, node_name));
@@ -81,7 +81,7 @@ impl MetricSource for Metrics {
     }
 }
 
-/// What is summed up when it is asked for.
+/// Metrics that are aggregated on each scrape.
 fn sums(here: &Here, held: &Held) -> Vec<Family> {
     let gauge =
         |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);

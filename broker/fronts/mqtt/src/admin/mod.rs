@@ -1,6 +1,6 @@
-//! What operators see and do: clients and sessions, retained messages, `$SYS` topics, figures, and the packets of one client.
+//! Administration: clients and sessions, retained messages, `$SYS` topics, metrics, and packet tracing.
 //!
-//! Each function covers what this node answers for. The administration service combines the nodes.
+//! Each function covers only this node's share. The administration service combines the results of all nodes.
 
 mod census;
 mod connected;

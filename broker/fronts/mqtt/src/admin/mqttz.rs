@@ -1,4 +1,4 @@
-//! `/mqttz`: clients that are connected to this node, and sessions whose clients are away.
+//! `/mqttz`: this node's connected clients, and offline sessions.
 
 use std::sync::Arc;
 
@@ -15,15 +15,15 @@ use crate::front::Front;
 struct Mqttz {
     node: String,
     now: String,
-    /// Clients of this node.
+    /// Number of clients connected to this node.
     connected: usize,
-    /// Sessions without clients, of accounts whose sessions this node looks after.
+    /// Number of offline sessions in the accounts whose session stream this node leads.
     away: u64,
     #[serde(flatten)]
     page: Page,
 }
 
-/// Answers for a front.
+/// Creates the `/mqttz` handler.
 pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
     let front = Arc::clone(front);
     of_function(move |request| {

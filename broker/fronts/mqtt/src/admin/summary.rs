@@ -1,4 +1,4 @@
-//! Clients, sessions and messages in numbers. Those of all nodes add up to the cluster's.
+//! Counts of this node's clients, sessions and messages. Summing them over all nodes gives the cluster's totals.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -12,12 +12,12 @@ use super::traffic::Counted;
 use crate::connection::{Local, WithClient};
 use crate::front::Front;
 
-/// Clients of this node.
+/// Totals over the clients connected to this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Here {
     /// By version: 3.1, 3.1.1 and 5.0.
     pub(crate) clients: [u64; 3],
-    /// Those whose sessions outlive their connections.
+    /// Clients with a persistent session.
     pub(crate) kept: u64,
     pub(crate) inflight: u64,
     pub(crate) queued: u64,
@@ -26,14 +26,14 @@ pub(crate) struct Here {
     pub(crate) traffic: Counted,
 }
 
-/// What stands in the streams that this node answers for.
+/// Totals over the streams that this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Held {
-    /// Sessions whose clients are away.
+    /// Offline sessions.
     pub(crate) away: u64,
-    /// Sessions that nobody came back to in time, since the start.
+    /// Sessions that have expired since startup.
     pub(crate) expired: u64,
-    /// Messages that were too many for sessions, since the start.
+    /// Messages dropped since startup because an offline session's limit was exceeded.
     pub(crate) overflowed: u64,
     pub(crate) retained: u64,
     pub(crate) messages: u64,
@@ -60,7 +60,7 @@ impl Here {
     }
 }
 
-/// Sums up the clients of all workers.
+/// Sums the clients of all workers.
 pub(crate) async fn here(front: &Front) -> Here {
     let mut all = Here::default();
     for some in front.node.ask_all(of_worker).await {
@@ -96,13 +96,13 @@ fn of_worker(_worker: &Rc<Worker>) -> Here {
     here
 }
 
-/// Clients of this node.
+/// Counts the clients connected to this node.
 pub(crate) async fn connected(front: &Front) -> usize {
     let count = |_: &Rc<Worker>| Local::current().map_or(0, |local| local.own.clients.borrow().len());
     front.node.ask_all(count).await.into_iter().sum()
 }
 
-/// Sessions without clients that this node looks after, as it has seen them last.
+/// The number of offline sessions that this node manages, as of its last scan.
 pub(crate) fn away(front: &Front) -> u64 {
     let shelves = front.store().map(|store| store.shelves()).unwrap_or_default();
     shelves
@@ -111,7 +111,7 @@ pub(crate) fn away(front: &Front) -> u64 {
         .sum()
 }
 
-/// Looks at the streams of all accounts.
+/// Sums the streams that this node leads, over all accounts.
 pub(crate) async fn held(front: &Front) -> Held {
     let mut held = Held {
         away: away(front),

@@ -1,10 +1,10 @@
-//! Traffic of one worker's clients, in plain cells: a scrape sums them up.
+//! Per-worker traffic counters, kept in plain cells and summed on demand.
 
 use std::cell::Cell;
 
 use wire_mqtt::Packet;
 
-/// What went through since the start.
+/// Traffic totals since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
     pub(crate) bytes_in: u64,
@@ -40,12 +40,12 @@ impl Traffic {
         add(&self.bytes_out, bytes);
     }
 
-    /// So many PUBLISH packets came in a row that nobody waits for an answer to.
+    /// Counts a run of incoming QoS 0 PUBLISH packets, which get no response.
     pub(crate) fn took_run(&self, count: usize) {
         add(&self.publishes_in, count);
     }
 
-    /// A packet came. Each that is to be answered is, with one packet.
+    /// Counts an incoming packet, and its response if it requires one.
     pub(crate) fn took(&self, packet: &Packet<'_>) {
         match packet {
             Packet::Publish(_) => add(&self.publishes_in, 1),
@@ -59,7 +59,7 @@ impl Traffic {
         add(&self.others_out, usize::from(is_answered));
     }
 
-    /// So many messages go to a client.
+    /// Counts outgoing PUBLISH packets.
     #[inline]
     pub(crate) fn gave(&self, messages: usize) {
         add(&self.publishes_out, messages);

@@ -20,7 +20,7 @@ pub(crate) fn endpoint<'a>(config: &'a MqttConfig, connection: &'a Connection) -
     serve::ports(config).endpoint(["MQTT", "MQTT_WS"], &connection.facts)
 }
 
-/// The name under which a principal owns sessions; `None` if it is no user.
+/// The name under which a principal owns sessions, or `None` if it is anonymous.
 pub(crate) fn owner_name(principal: &Principal) -> Option<&str> {
     principal.user().or(principal.service_name())
 }
@@ -39,7 +39,7 @@ pub(crate) fn authenticate(connection: &Connection, conn: &Conn, packet: &Connec
     )
 }
 
-/// Calls `accepted` when the login has succeeded. The connection's next packets wait for that.
+/// Calls `accepted` once the login succeeds. Further packets are paused until then.
 pub(crate) fn complete<T: 'static>(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -66,7 +66,7 @@ pub(crate) fn complete<T: 'static>(
     }
 }
 
-/// Counts a failed login, and returns what the client is told.
+/// Counts a failed login, and returns the close reason for the client.
 pub(crate) fn refused(connection: &Connection, error: AuthError) -> CloseReason {
     if !matches!(error, AuthError::Busy | AuthError::ConnectionLimit) {
         count(&connection.local.front.counts.refused);
@@ -86,7 +86,7 @@ fn close_reason(connection: &Connection, error: AuthError) -> CloseReason {
     }
 }
 
-/// Applies a reloaded configuration. A connection that has no slot yet is renewed when it takes one.
+/// Applies a reloaded configuration. A connection that has no slot in its account's limit yet is rechecked when it takes one.
 ///
 /// # Errors
 /// The connection must be closed.

@@ -1,4 +1,4 @@
-//! CONNECT: who it is, what is kept of it, and the answer.
+//! CONNECT: authentication, session takeover, session lookup and CONNACK.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -31,14 +31,14 @@ use crate::publish::{self, retain};
 use crate::session::client::{Aliases, Client};
 use crate::session::persistence::{self, After, Saved};
 
-/// How long a client waits for somebody to lead the streams of its account, and how often that is looked for.
+/// Time limit and retry interval for opening a session while the account's streams have no leader.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How often a session is looked up whose record changes each time before it is replaced.
+/// Maximum number of session lookups, if the record keeps changing before it can be replaced.
 const MAX_LOOKS: u8 = 4;
 
-/// A client whose session is being taken up.
+/// An authenticated client whose session is being opened.
 #[derive(Clone)]
 pub(crate) struct Entering {
     hello: Hello,
@@ -47,7 +47,7 @@ pub(crate) struct Entering {
     looks: u8,
 }
 
-/// What a client is told that is let in.
+/// The contents of CONNACK, and the deliveries to resend after it.
 pub(crate) struct Welcome {
     is_present: bool,
     assigned_id: Option<Box<str>>,
@@ -56,7 +56,7 @@ pub(crate) struct Welcome {
     open: Vec<Again>,
 }
 
-/// Whoever sends a broken CONNECT is told only what a client could mend.
+/// Whether a malformed CONNECT gets a CONNACK. Only errors that a real client could correct do.
 pub(crate) fn is_answered(code: ReasonCode) -> bool {
     matches!(
         code,
@@ -66,7 +66,6 @@ pub(crate) fn is_answered(code: ReasonCode) -> bool {
     )
 }
 
-/// CONNECT.
 pub(crate) fn connect(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -88,7 +87,7 @@ pub(crate) fn connect(
     })
 }
 
-/// The client is who it says. What is kept of it is looked up, after any other connection with its id has ended.
+/// Continues after authentication: closes older connections with the same client ID, then looks up the stored session.
 pub(crate) fn admit(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -142,7 +141,7 @@ fn anothers() -> CloseReason {
     CloseReason::told(ReasonCode::NOT_AUTHORIZED, "the session belongs to another user")
 }
 
-/// Ends an older connection of the same client on this worker. False: it is another user's.
+/// Closes an older connection of the same client on this worker. Returns false if it belongs to another user.
 fn let_go(local: &Local, key: &(AccountId, Box<str>), newest: u64, user: Option<&str>) -> bool {
     let old = local.own.clients.borrow().get(key).copied();
     let Some(old) = old.filter(|old| *old < newest).and_then(|old| local.pair(old)) else {
@@ -166,7 +165,7 @@ fn let_go(local: &Local, key: &(AccountId, Box<str>), newest: u64, user: Option<
     is_same
 }
 
-/// Ends older connections of the same client on this node. False: there is one of another user.
+/// Closes older connections of the same client on this node. Returns false if one belongs to another user.
 async fn take_over(
     node: &Arc<Node>,
     key: (AccountId, Box<str>),
@@ -176,12 +175,12 @@ async fn take_over(
     let close =
         move |_: &_| Local::current().is_none_or(|local| let_go(&local, &key, newest, user.as_deref()));
     let is_free = node.ask_all(close).await.into_iter().all(|is_free| is_free);
-    // Each worker's tasks run before it answers a second time.
+    // A second round trip lets each worker run the tasks of the closed connections first.
     node.ask_all(|_| ()).await;
     is_free
 }
 
-/// Looks up what is kept of a client, if its account has a place for it.
+/// Takes a slot in the account's connection limit, and starts the session lookup.
 fn look_up(connection: &Connection, hello: Hello, principal: &Principal) -> Result<(), CloseReason> {
     // A reload during the takeover has not re-checked this connection.
     let renewed = connection.local.front.access.renew(principal);
@@ -199,8 +198,10 @@ fn look_up(connection: &Connection, hello: Hello, principal: &Principal) -> Resu
     Ok(())
 }
 
-/// The record that was to let the client in came too late: the connection before it has left its own since the look, or the session
-/// has ended. All that was begun by the old one is ended, and it is looked again. False: the client is in, or has tried too often.
+/// Retries the lookup after the admitting write conflicted, because the previous connection wrote its final record or the
+/// session ended. First undoes everything based on the stale record.
+///
+/// Returns false if the client is already admitted or has used up its attempts.
 pub(crate) fn look_again(connection: &Connection, conn: &Rc<Conn>) -> bool {
     let entering = connection.session.borrow_mut().entering.take();
     let Some(entering) = entering.filter(|entering| entering.looks < MAX_LOOKS) else {
@@ -212,7 +213,7 @@ pub(crate) fn look_again(connection: &Connection, conn: &Rc<Conn>) -> bool {
     true
 }
 
-/// Undoes [`enter`], leaving the stored session as it is.
+/// Undoes [`attach_session`], leaving the stored session unchanged.
 fn abandon(connection: &Connection, conn: &Rc<Conn>) {
     let subscriptions = connection.with_client(|client| client.subscriptions.clone());
     for filter in subscriptions.unwrap_or_default().keys() {
@@ -242,7 +243,7 @@ fn open(connection: &Connection, mut entering: Entering) {
                     let user = user.as_deref().unwrap_or_default();
                     loop {
                         match store.open(&account, &client_id, user).await {
-                            // Somebody else takes the lead in a moment.
+                            // A new leader is usually elected soon.
                             Err(Error::NotAvailable) if Instant::now() < until => {
                                 tokio::time::sleep(PAUSE).await
                             }
@@ -279,7 +280,7 @@ fn open(connection: &Connection, mut entering: Entering) {
 
 type Opened = Option<(Arc<Shelf>, Option<Known>)>;
 
-/// Takes the session up, or begins one.
+/// Resumes the stored session or starts a new one.
 fn enter(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -320,7 +321,7 @@ fn enter(
         .store()
         .is_some_and(|store| store.streams.is_clustered());
     let registers = is_clustered && shelf.is_some() && !hello.is_assigned && !is_inside(connection);
-    // What was kept before is replaced, and removed when the client goes.
+    // An earlier record is overwritten now, and deleted when the client disconnects.
     let must_replace = if registers { has_state } else { seq > 0 };
     let is_kept = shelf.is_some() && (hello.expiry_s > 0 || hello.will.is_some() || must_replace);
     let enforces_maximum = hello.version == Version::V5 && hello.clean_start && hello.expiry_s == 0;
@@ -405,7 +406,7 @@ fn is_over(record: &Record) -> bool {
     record.attached == 0 && record.expiry_s != u32::MAX && now_ms() >= until_ms
 }
 
-/// The client is let in: CONNACK, then what it has not acknowledged.
+/// Sends CONNACK, then resends the unacknowledged deliveries.
 pub(crate) fn welcome(connection: &Connection, conn: &Rc<Conn>, welcome: &Welcome) {
     let config = connection.local.front.config.load();
     let told = connection.with_client(|client| (client.version, client.shelf.is_some()));

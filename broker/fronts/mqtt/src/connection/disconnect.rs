@@ -1,4 +1,4 @@
-//! The end of a connection: its will, and what is kept of its session.
+//! Handles the end of a connection: its will and its final session record.
 
 use std::rc::Rc;
 
@@ -17,7 +17,7 @@ use crate::session::client::Client;
 use crate::session::departure::Departure;
 use crate::session::persistence;
 
-/// The connection has ended.
+/// Removes a closed connection's subscriptions and registration, then handles its will and session.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     connection.local.own.spies.closed(conn.id(), reason.name());
     let front = &connection.local.front;
@@ -40,7 +40,7 @@ pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseRea
         connection.label(conn),
         reason.name()
     );
-    // Its session may still be looked up.
+    // A client is registered before it is admitted, so this also covers a close during the session lookup.
     let seat = connection.session.borrow_mut().seat.take();
     if let Some(seat) = seat {
         let key = (seat.account.id, seat.client_id);

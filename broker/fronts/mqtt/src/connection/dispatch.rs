@@ -1,4 +1,4 @@
-//! The protocol of one connection: packets in, effects out. No IO.
+//! The protocol state machine of one connection. It does no I/O.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,36 +25,37 @@ use crate::publish::{retain, storing};
 use crate::session::client::Client;
 use crate::session::persistence;
 
-/// How often the session of a client that stays is written, so that no messages are kept for it that it has.
+/// Interval at which a connected client's session is saved, so that the stream can release messages that it has received.
 const SAVED_EVERY: Duration = Duration::from_secs(300);
 
-/// Subjects of live messages that are remembered while retained ones go out. Of others, an older one may come behind.
+/// Maximum number of live subjects tracked during a retained replay. For further subjects, an older retained message may follow
+/// a live one.
 const MAX_LIVE: usize = 65_536;
 
-/// State of one connection's conversation.
+/// Protocol state of one connection.
 pub struct Session {
-    /// Since CONNECT came.
+    /// Set by CONNECT.
     pub(crate) version: Option<Version>,
-    /// Since it was let in.
+    /// Set once the session is attached.
     pub(crate) client: Option<Box<Client>>,
-    /// CONNACK went out.
+    /// Whether a successful CONNACK was sent.
     pub(crate) is_welcome: bool,
-    /// While the record is on its way that lets it in.
+    /// Kept while the record that admits the client is being written, in case the lookup must be retried.
     pub(crate) entering: Option<Box<connect::Entering>>,
-    /// What packets wait for.
+    /// Asynchronous work that must finish before the next packet is handled.
     pub(crate) step: Option<Step>,
-    /// It named a method in CONNECT.
+    /// Set if CONNECT named an authentication method.
     pub(crate) scram: Option<Box<Scram>>,
-    /// Since it is known who it is.
+    /// Set once the client is authenticated.
     pub(crate) seat: Option<Seat>,
     /// Its slot in the account's connection limit, taken after any takeover.
     pub(crate) connected: Option<Connected>,
     pub(crate) last_inbound: Instant,
-    /// When the client is looked after next; timers of writes come in between.
+    /// Time of the next keep alive check. The timer also fires earlier, for write deadlines.
     next_look: Instant,
 }
 
-/// A connection's place among those of its account.
+/// The identity under which a connection is registered on its worker.
 pub(crate) struct Seat {
     pub(crate) account: Arc<Account>,
     pub(crate) client_id: Box<str>,
@@ -80,7 +81,8 @@ impl Session {
         }
     }
 
-    /// Retained messages are being written or read. Only packets that can [join](Self::can_join) that work are handled.
+    /// Whether retained messages are being written or read. Only packets that can [join](Self::can_join) that work are handled
+    /// meanwhile.
     pub(crate) fn has_barrier(&self) -> bool {
         self.client
             .as_ref()
@@ -105,10 +107,10 @@ impl Session {
     }
 }
 
-/// Handles all whole packets of `data`.
+/// Handles all complete packets in `data`.
 ///
 /// # Errors
-/// The connection has to end.
+/// The connection must be closed.
 pub(crate) fn process(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -116,7 +118,7 @@ pub(crate) fn process(
     shared: Option<&Bytes>,
 ) -> Result<Progress, CloseReason> {
     let result = packets(connection, conn, data, shared);
-    // What it is closed for has come as well.
+    // On an error, count and trace all of the input, so that the offending packet is included.
     let used = result.as_ref().map_or(data.len(), |progress| progress.used);
     let own = &connection.local.own;
     own.traffic.read(used);
@@ -159,7 +161,7 @@ fn packets(
                 break;
             }
             Err(error) if version.is_none() && !connect::is_answered(error.code) => {
-                // As other brokers do: whoever sends such a CONNECT is no client of MQTT, and gets no answer in its words.
+                // As in other brokers, close without a CONNACK: the peer is probably not an MQTT client.
                 tracing::info!("{} - {error}", connection.label(conn));
                 return Err(error.into());
             }
@@ -230,7 +232,7 @@ fn one(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) -> Result<
     Ok(())
 }
 
-/// Goes on when what packets waited for is there.
+/// Completes the pending step, or waits until the session can handle packets again.
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
     let mut session = connection.session.borrow_mut();
     if session.step.is_none() {
@@ -244,7 +246,7 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
     connection.poll_step(conn, cx, |session| &mut session.step, flush)
 }
 
-/// Streams have said what became of publishes of this worker's connections.
+/// Dispatches the outcomes of this worker's stream publishes to their connections.
 pub(crate) fn told(local: &Rc<Local>, told: &[Told]) {
     for (ticket, result) in told {
         let Some(pair) = local.pair(ticket.conn) else {
@@ -258,7 +260,8 @@ pub(crate) fn told(local: &Rc<Local>, told: &[Told]) {
     }
 }
 
-/// What a subscription gets of a live run: no message that comes from the stream as well, none that is too long for the client.
+/// Filters a live run for one subscription. Skips messages that the session also gets from the stream, and those that exceed the
+/// client's packet size.
 pub(crate) fn pick(
     connection: &Connection,
     run: &Run<'_>,
@@ -298,7 +301,7 @@ pub(crate) fn pick(
             .shelf
             .as_ref()
             .is_some_and(|shelf| shelf.routes.is_captured(run.subject));
-    // Its session gets it from the stream.
+    // The session gets such a message from the stream instead.
     let is_fed = |entry: &Entry| {
         let block = &run.body(entry)[..entry.header_len as usize];
         (hides_reply && !entry.reply.is_empty())
@@ -335,7 +338,7 @@ pub(crate) fn pick(
     Picked::Written(written)
 }
 
-/// A time that was scheduled has come; which one is seen by looking.
+/// Handles a timer expiry. Timers carry no type, so this checks each of the connection's deadlines.
 pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     let now = Instant::now();
     if connection
@@ -362,7 +365,7 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     }
 }
 
-/// Looks whether the client is still there, and says when that is looked at next.
+/// Enforces the connect and keep alive timeouts, schedules the next check, and saves the session if that is due.
 pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
     let (is_waiting, last_inbound, patience) = {
         let session = connection.session.borrow();
@@ -376,7 +379,7 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
         (session.step.is_some(), last_inbound, patience)
     };
     let next = match patience {
-        // A password may wait for its check, and streams for their leader.
+        // No timeout applies while the broker waits for password verification or a stream leader.
         None if is_waiting => now + SAVED_EVERY,
         None => {
             let limit = connection.local.front.config.load().connect_timeout_ms;
@@ -404,7 +407,7 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
     }
 }
 
-/// The last words: CONNACK to whom is not let in, DISCONNECT to a client of 5.0.
+/// Sends the final packet: CONNACK to a client that was not admitted, or DISCONNECT to an MQTT 5 client.
 pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     let CloseReason::Told { code, why } = reason else {
         return;

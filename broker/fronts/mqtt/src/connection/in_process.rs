@@ -20,31 +20,30 @@ use crate::connection::{Connection, Local, WithClient};
 use crate::front::Front;
 use crate::session::persistence;
 
-/// Whose sessions they are. No configured user has a blank in its name.
+/// The owner of in-process sessions. It cannot collide with a configured user, whose name has no spaces.
 pub(crate) const USER: &str = "a part of the broker";
-/// What stands where other connections have their peer's address. No packet comes from there.
+/// Placeholder peer address that marks in-process connections. No real connection can have it.
 const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// Which node does the work that only one may do for the sessions of an account.
+/// The node that runs an account's singleton tasks, which is the leader of its session stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeper {
-    /// This one: it leads the stream of the account's sessions.
     Here,
     Elsewhere,
-    /// None, for now.
+    /// The stream has no leader at the moment.
     Nobody,
 }
 
-/// What a client finds again of its session.
+/// The state that a client finds when it resumes its session.
 #[derive(Clone, Debug, Default)]
 pub struct Kept {
-    /// Its filters, with their QoS.
+    /// Its topic filters, with their QoS.
     pub filters: Vec<(String, u8)>,
-    /// Ids of messages of QoS 2 that it has sent and not released.
+    /// Packet IDs of the QoS 2 messages that it has published and not yet released.
     pub received: Vec<u16>,
 }
 
-/// The connection was made by [`Front::connect_inside`].
+/// Whether the connection was made by [`Front::connect_in_process`].
 pub(crate) fn is_inside(connection: &Connection) -> bool {
     connection.facts.peer == NOWHERE
 }
@@ -60,10 +59,10 @@ impl Front {
         embedded::connect_from::<Session>(self, NOWHERE, None)
     }
 
-    /// Where the sessions of an account are looked after. Its streams are made if they are not there yet.
+    /// Locates the leader of an account's session stream, creating the streams if necessary.
     #[crate::boxed]
     pub async fn keeper(&self, account: &str) -> Keeper {
-        // A node that is alone and stores nothing.
+        // A standalone node without storage.
         let Some(store) = self.store() else {
             return Keeper::Here;
         };
@@ -86,7 +85,8 @@ impl Front {
         }
     }
 
-    /// A number that only this cluster has, the same on all of its nodes and after each start. `None`: nothing is stored.
+    /// Identifies this cluster by the creation time of the account's session stream, which is the same on all nodes and across
+    /// restarts. `None` without storage.
     #[crate::boxed]
     pub async fn origin(&self, account: &str) -> Option<u64> {
         let store = self.store_for(account)?;
@@ -95,7 +95,7 @@ impl Front {
         Some(info.await.ok()?.created_ns)
     }
 
-    /// What is kept of a session.
+    /// Returns a session's subscriptions and unreleased packet IDs.
     pub async fn kept(&self, account: &str, client_id: &str) -> Kept {
         let record = self.record(account, client_id).await.unwrap_or_default();
         let filters = record.subscriptions.into_iter();
@@ -107,8 +107,8 @@ impl Front {
         }
     }
 
-    /// Messages that a session has not acknowledged. Those of its own that it does not get may be counted with them. `None`: this
-    /// node can not count them now.
+    /// Counts a session's unacknowledged messages. The count may include its own publishes that `no_local` suppresses. `None` if
+    /// this node cannot count them now.
     pub async fn waiting(&self, account: &str, client_id: &str) -> Option<u64> {
         match self.record(account, client_id).await {
             Some(record) => {
@@ -128,7 +128,7 @@ impl Front {
         clients::waiting(&store, account, &filters, record.cursor).await
     }
 
-    /// A session as it stands: that of a connected client from its connection, else as it was stored.
+    /// A session's current record: from its connection if the client is connected to this node, or else as stored.
     #[crate::boxed]
     async fn record(&self, account: &str, client_id: &str) -> Option<Record> {
         let key = (self.node.accounts.get_or_create(account).id, client_id.into());

@@ -1,4 +1,4 @@
-//! MQTT on the connections that all fronts share.
+//! Adapts MQTT sessions to the connection driver that all frontends share.
 
 pub(crate) mod authentication;
 pub(crate) mod connect;
@@ -38,19 +38,19 @@ use crate::front::{Front, count};
 use crate::session::client::Client;
 
 pub(crate) type Connection = front_common::Connection<Session>;
-/// The front on one worker.
+/// The frontend's per-worker context.
 pub type Local = front_common::Local<Session>;
 
-/// What the front has on each worker.
+/// MQTT-specific state of one worker.
 pub struct Own {
-    /// Connections by their clients' ids.
+    /// Connection IDs by account and client ID.
     pub(crate) clients: RefCell<HashMap<(AccountId, Box<str>), u64, foldhash::fast::RandomState>>,
     pub(crate) interests: Interests,
-    /// Members of groups.
+    /// Connections that have shared subscriptions.
     pub(crate) sharing: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
-    /// What groups' consumers sent them.
+    /// Deliveries from the consumers of shared subscriptions, not yet processed.
     pub(crate) arrived: RefCell<Vec<Arrived>>,
-    /// What this worker's connections publish to streams; it goes on at the end of each read.
+    /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
     pub(crate) traffic: Traffic,
     pub(crate) spies: Spies,
@@ -72,7 +72,8 @@ impl Default for Own {
     }
 }
 
-/// Runs `work` on the store's runtime while the connection goes on, and then `then` on its worker: with `None` if it is closed.
+/// Runs `work` on the store's runtime without pausing the connection, then calls `then` on its worker. `then` gets `None` if the
+/// connection has closed.
 pub(crate) fn spawn_then<T: Send + 'static>(
     store: &Store,
     (connection, conn): (&Connection, &Rc<Conn>),
@@ -96,9 +97,10 @@ pub(crate) fn spawn_then<T: Send + 'static>(
     });
 }
 
-/// What sessions add to a connection.
+/// Gives access to a connection's MQTT client state.
 pub(crate) trait WithClient {
-    /// Looks at the client, if it was let in. Nothing may be delivered meanwhile.
+    /// Calls `access` with the client, if one has been admitted. The session is borrowed meanwhile, so `access` must not trigger
+    /// deliveries.
     fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
 }
 

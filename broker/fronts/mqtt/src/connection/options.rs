@@ -1,4 +1,4 @@
-//! What a client asks for in CONNECT.
+//! The options of CONNECT, limited by the configuration.
 
 use mainstem_mqtt_store::will::Will;
 use wire_mqtt::{Connect, ReasonCode, Version};
@@ -7,7 +7,7 @@ use crate::connection::Connection;
 use crate::error::CloseReason;
 use crate::publish::Summary;
 
-/// What a client wants, kept while it is found out who it is.
+/// A client's options, kept during authentication and session lookup.
 #[derive(Clone)]
 pub(crate) struct Hello {
     pub(crate) version: Version,
@@ -25,7 +25,7 @@ pub(crate) struct Hello {
     pub(crate) shortened: Shortened,
 }
 
-/// What the client gets less of than it wanted.
+/// The requested values that the server lowered, which CONNACK must report.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Shortened {
     pub(crate) keep_alive: bool,
@@ -76,7 +76,7 @@ pub(crate) fn hello(connection: &Connection, packet: &Connect<'_>) -> Result<Hel
     })
 }
 
-/// An id for a client that has none, as long as a UUID.
+/// Generates a UUID-style ID for a client that sent none.
 fn assigned_id() -> String {
     let [a, b, c, d]: [u16; 4] = rand::random();
     let (first, last): (u32, u64) = rand::random();

@@ -1,4 +1,4 @@
-//! Enhanced authentication of MQTT 5: SCRAM in AUTH packets, for a client that connects and for one that proves itself again.
+//! MQTT 5 enhanced authentication: SCRAM in AUTH packets, for connecting and for re-authentication.
 
 use std::rc::Rc;
 
@@ -13,25 +13,25 @@ use crate::connection::options::Hello;
 use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 
-/// Where a client is that named a method in CONNECT.
+/// The SCRAM state of a client that named an authentication method in CONNECT.
 pub(crate) struct Scram {
     mechanism: Mechanism,
     stage: Stage,
 }
 
 enum Stage {
-    /// CONNECT came without the client's first message.
+    /// CONNECT did not include the client-first message.
     Opening(Box<Hello>),
-    /// The proof is due: of one that wants in, or of one that is in.
+    /// Waiting for the client's proof. The options are absent for re-authentication.
     Proof(Box<ScramLogin>, Option<Box<Hello>>),
-    /// The proof is being checked.
+    /// The proof is being verified.
     Checking,
-    /// It is in, once CONNACK has gone out with this.
+    /// Authenticated. Holds the server-final message for CONNACK.
     Proved(String),
     In,
 }
 
-/// CONNECT with a method.
+/// Handles a CONNECT that names an authentication method.
 pub(crate) fn connect(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -55,7 +55,6 @@ pub(crate) fn connect(
     }
 }
 
-/// AUTH.
 pub(crate) fn auth(connection: &Connection, conn: &Rc<Conn>, packet: &Auth<'_>) -> Result<(), CloseReason> {
     let scram = connection.session.borrow_mut().scram.take();
     let scram = scram.filter(|scram| scram.mechanism.name() == packet.method);
@@ -79,7 +78,7 @@ pub(crate) fn auth(connection: &Connection, conn: &Rc<Conn>, packet: &Auth<'_>) 
     }
 }
 
-/// The client's first message: it is answered with what the proof needs.
+/// Answers the client-first message with the challenge.
 fn open(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -151,7 +150,7 @@ fn proved(
     Ok(())
 }
 
-/// The method and the server's proof, for CONNACK.
+/// Takes the method name and the server's proof, for CONNACK.
 pub(crate) fn welcome(connection: &Connection) -> Option<(&'static str, String)> {
     let mut session = connection.session.borrow_mut();
     let scram = session.scram.as_deref_mut()?;

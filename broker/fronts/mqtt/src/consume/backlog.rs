@@ -1,4 +1,4 @@
-//! Messages of QoS 1 and 2 that a client missed, from the log.
+//! Replays from the stream the QoS 1 and 2 messages that a client missed.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::consume::message::Way;
 use crate::consume::outbox::{State, pump};
 use crate::session::client::Client;
 
-/// Until messages that could not be read are asked for again.
+/// Delay before retrying a failed read.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Reads the next messages.
+/// Starts reading the next part of the client's backlog.
 pub(crate) fn read(connection: &Connection, conn: &Rc<Conn>) {
     let Some(store) = connection.local.front.store() else {
         return;
@@ -83,7 +83,7 @@ fn take_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next
             }
         }
         outbox.cursor = next;
-        // What comes from here on has not come yet.
+        // If the read has caught up with the feed, all later messages will still be offered live.
         outbox.state = if next >= position {
             State::Live
         } else {
@@ -96,17 +96,17 @@ fn take_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next
     pump(connection, conn);
 }
 
-/// A subscription that is fed from the stream.
+/// An unshared QoS 1 or 2 subscription, which receives its messages from the stream.
 pub(crate) struct Stored {
-    /// As subjects have it.
+    /// Its subject filters.
     pub(crate) filters: Vec<Vec<u8>>,
     options: Options,
-    /// It wants no message up to this.
+    /// Messages up to this sequence predate the subscription.
     since: u64,
 }
 
 impl Client {
-    /// Subscriptions that are fed from the stream.
+    /// The subscriptions that receive their messages from the stream.
     pub(crate) fn stored_filters(&self) -> impl Iterator<Item = Stored> {
         let stored = self
             .subscriptions
@@ -124,7 +124,7 @@ impl Client {
         })
     }
 
-    /// How a message that was read from the log goes to the client; `None`: no subscription wants it any more.
+    /// The delivery options for a message read from the stream, or `None` if no subscription matches it any more.
     fn way_of(&self, message: &Message, subscriptions: &[Stored], index: &FilterIndex) -> Option<Way> {
         let is_special = message.subject.first() == Some(&b'$');
         let is_own = message.publisher == Some(self.mark());

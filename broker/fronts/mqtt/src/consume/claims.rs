@@ -27,17 +27,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    /// With the sequence of the claim.
+    /// Holds the stream sequence of the claim.
     Won(u64),
     Lost,
-    /// Claims cannot be stored, for example next to an older release. The message is delivered rather than stalled.
+    /// Claims cannot be stored, for example while a node runs an older release. The message is delivered rather than stalled.
     Unchecked,
 }
 
 struct Claim {
     key: String,
     owner: Vec<u8>,
-    /// An earlier attempt may have succeeded.
+    /// Whether an earlier attempt may have succeeded.
     is_repeated: bool,
 }
 
@@ -65,7 +65,7 @@ impl Claim {
             return Ok(Outcome::Unchecked);
         }
         let subject = [MESSAGES.prefix, SUBJECT].concat();
-        // A claim is withdrawn by deleting it. The next one names it in its ID.
+        // A claim is withdrawn by deleting it. The next claim includes the withdrawn one's sequence in its ID.
         let mut withdrawn = 0;
         loop {
             let id = format!("{}/{withdrawn}", self.key);

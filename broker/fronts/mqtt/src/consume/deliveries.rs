@@ -10,7 +10,7 @@ use crate::consume::shared;
 
 pub struct SharedDeliveries {
     node: Arc<Node>,
-    /// Closed while members of groups are behind.
+    /// Backpressure gate, closed while members of shared subscriptions are behind.
     gate: Arc<Gate>,
 }
 
@@ -22,12 +22,12 @@ impl SharedDeliveries {
         }
     }
 
-    /// Deliveries to this subject are for members of groups.
+    /// Whether the subject is the inbox of a shared subscription's member.
     pub fn is_share(subject: &[u8]) -> bool {
         subject.starts_with(shared::INBOX.as_bytes())
     }
 
-    /// As [`Outlet::deliver`](mainstem_streams::Outlet::deliver), to members of groups.
+    /// Implements [`StreamEvents::deliver`](mainstem_streams::StreamEvents::deliver) for members of shared subscriptions.
     pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> Room {
         let account = self.node.accounts.get_or_create(&to.account);
         let mut injection = Injection::new(&account).gated(&self.gate);
@@ -54,7 +54,8 @@ impl SharedDeliveries {
         }
     }
 
-    /// As [`Outlet::status`](mainstem_streams::Outlet::status), to members of groups: their request is over.
+    /// Implements [`StreamEvents::status`](mainstem_streams::StreamEvents::status) for members of shared subscriptions. All but
+    /// heartbeats and flow control end the pull request.
     pub fn status(&self, to: &Target, status: &Status) {
         let word = match status {
             Status::Heartbeat { .. } | Status::FlowControl { .. } => return,

@@ -1,4 +1,4 @@
-//! Live messages as PUBLISH packets.
+//! Encodes live messages as PUBLISH packets.
 
 use std::cell::RefCell;
 
@@ -10,7 +10,7 @@ use wire_mqtt::{Property, QoS, Version, encode};
 
 use crate::session::client::{Alias, Aliases};
 
-/// How deliveries are written to clients of one kind. It has a value, so that each kind has an address of its own.
+/// The encoder for one protocol version. The field also gives each static a distinct address.
 pub(crate) struct PublishEncoder(Version);
 
 pub(crate) static V3: PublishEncoder = PublishEncoder(Version::V3_1_1);
@@ -24,11 +24,11 @@ pub(crate) fn of(version: Version) -> &'static PublishEncoder {
 }
 
 thread_local! {
-    /// Room for a topic.
+    /// Scratch buffer for a topic.
     static TOPIC: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// `None` if the subject has no topic.
+/// Calls `write` with the subject's topic, or returns `None` if it has none.
 fn with_topic<R>(subject: &[u8], write: impl FnOnce(&[u8]) -> R) -> Option<R> {
     TOPIC.with_borrow_mut(|topic| {
         set_topic(subject, topic);
@@ -37,7 +37,8 @@ fn with_topic<R>(subject: &[u8], write: impl FnOnce(&[u8]) -> R) -> Option<R> {
 }
 
 impl PublishEncoder {
-    /// One message, whose topic may have a number; false: it has no topic or exceeds `most` bytes, and nothing is written.
+    /// Writes one message, using a topic alias if possible. Returns false, and writes nothing, if it has no topic or exceeds
+    /// `max_bytes`.
     pub(crate) fn one(
         &self,
         out: &mut Vec<u8>,

@@ -14,11 +14,11 @@ use crate::connection::Local;
 use crate::consume::message::Way;
 use crate::consume::outbox;
 
-/// What the sessions of one account on one worker want from the stream.
+/// The stream subscriptions of one account's sessions on one worker.
 #[derive(Default)]
 pub(crate) struct Interest {
     trie: Trie<Targets>,
-    /// Messages below this do not come any more.
+    /// The feed's next sequence. Earlier messages will not be offered again.
     pub(crate) position: u64,
 }
 
@@ -28,10 +28,10 @@ struct Targets(Vec<Target>);
 #[derive(Clone, Copy)]
 struct Target {
     conn: u64,
-    /// The client's mark.
+    /// The client's publisher mark, for `no_local`.
     client: u32,
     options: Options,
-    /// Messages up to this were there before the subscription.
+    /// Messages up to this sequence predate the subscription.
     since: u64,
 }
 
@@ -66,13 +66,13 @@ impl Interest {
         });
     }
 
-    /// Who gets a message, and how: once a connection, with the best quality that it asked for.
+    /// Returns the connections that receive a message: one entry each, with the highest QoS of its matching subscriptions.
     fn targets(&self, message: &Message) -> Vec<(u64, Way)> {
         let is_special = message.subject.first() == Some(&b'$');
         let mut found: Vec<(u64, Way)> = Vec::new();
         let mut may_repeat = false;
         self.trie.visit(&message.subject, &mut |targets| {
-            // `a` and `a/#` of one client both stand at `a`.
+            // A client's `a` and `a/#` both have an entry at `a`.
             may_repeat |= !found.is_empty() || targets.0.iter().any(|target| target.options.is_above);
             for target in &targets.0 {
                 let is_own = target.options.no_local && message.publisher == Some(target.client);
@@ -119,11 +119,11 @@ impl Way {
     }
 }
 
-/// Interests of a worker, by account.
+/// A worker's stream subscriptions, by account.
 pub(crate) type Interests = RefCell<HashMap<AccountId, Interest>>;
 
-/// Gives messages to the sessions of this worker. `next`: those below it have come, also where nobody wanted them: who comes
-/// later goes on from there.
+/// Offers messages to this worker's sessions, and advances its position to `next`. It advances even without subscribers, because
+/// new subscriptions start there.
 pub(crate) fn hand_out(local: &Rc<Local>, account: AccountId, messages: &[Arc<Message>], next: u64) {
     for message in messages {
         let targets = match local.own.interests.borrow().get(&account) {

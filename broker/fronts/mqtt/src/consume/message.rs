@@ -9,13 +9,13 @@ use wire_mqtt::{Property, QoS, Version, encode};
 use crate::consume::shared::Held;
 use crate::session::client::Alias;
 
-/// How a message goes to one client.
+/// The options with which a message is delivered to one client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Way {
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     pub(crate) subscription_ids: Vec<u32>,
-    /// It is a group's, whose consumer waits to hear what became of it.
+    /// Set for a shared subscription's message, which must be acknowledged to the group's consumer.
     pub(crate) share: Option<Box<Held>>,
     /// The share name, which permissions treat as a queue group.
     pub(crate) group: Option<Arc<[u8]>>,

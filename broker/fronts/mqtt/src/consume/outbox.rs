@@ -1,4 +1,5 @@
-//! Messages of QoS 1 and 2 on their way to a client: as many under way as it takes, some that wait here, and the rest in the log.
+//! QoS 1 and 2 deliveries to one client. Up to its receive maximum are in flight, more are queued in memory, and the rest stay
+//! in the stream.
 
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
@@ -21,41 +22,41 @@ use crate::front::count;
 use crate::session::client::Client;
 use crate::session::persistence::{self, After};
 
-/// Acknowledgements that may be forgotten with the process: so many messages come again.
+/// The session is saved after this many acknowledgements, which bounds the redeliveries after a crash.
 const UNSAVED: u32 = 64;
-/// Fewer acknowledgements are written after this time.
+/// Delay after which a smaller number of acknowledgements is saved.
 const SAVE_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// Sent and not acknowledged, oldest first.
+    /// Unacknowledged deliveries, oldest first.
     pub(crate) open: VecDeque<Open>,
     pub(crate) queue: VecDeque<(Arc<Message>, Way)>,
     last_id: u16,
-    /// Deliveries that the client takes at once.
+    /// Maximum number of deliveries in flight.
     pub(crate) window: u16,
     pub(crate) state: State,
-    /// The first message of the stream that is neither open nor queued, nor done with.
+    /// The first stream sequence that is not in flight, queued or completed.
     pub(crate) cursor: u64,
-    /// Acknowledged since the session was saved.
+    /// Number of acknowledgements since the session was last saved.
     pub(crate) acks: u32,
-    /// Subscriptions that began while the log was read, and the last message before each.
+    /// Subscriptions added while the client is behind, each with the last sequence that predates it.
     pub(crate) begun: HashMap<Box<str>, u64, foldhash::fast::RandomState>,
-    /// What is being read was asked for without one of them.
+    /// Whether the read in progress was started before one of those subscriptions, and must be repeated.
     pub(crate) is_outdated: bool,
 }
 
-/// Where new messages come from.
+/// The source of the client's next messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum State {
-    /// No subscription wants any.
+    /// No subscription uses the stream.
     #[default]
     Idle,
-    /// As they are stored.
+    /// The feed offers messages as they are stored.
     Live,
-    /// From the log, when there is room.
+    /// The backlog will be read from the stream once the queue is empty and the window has space.
     Behind,
-    /// They are being read.
+    /// A backlog read is in progress.
     Reading,
 }
 
@@ -67,7 +68,6 @@ impl Outbox {
         }
     }
 
-    /// Messages that wait here.
     pub(crate) fn queued(&self) -> usize {
         self.queue.len()
     }
@@ -80,23 +80,22 @@ impl Outbox {
         self.open.len() < usize::from(self.window)
     }
 
-    /// Messages that it can take from groups: what the client takes at once, without what it has or what waits.
+    /// Number of messages that shared subscriptions may still pull: the window, minus those in flight or queued.
     pub(crate) fn room(&self) -> u64 {
         let taken = (self.open.len() + self.queue.len()) as u64;
         u64::from(self.window).saturating_sub(taken)
     }
 
-    /// A message waits for its turn.
     pub(crate) fn wait(&mut self, message: Arc<Message>, way: Way) {
         self.queue.push_back((message, way));
     }
 
-    /// What waits and is a group's.
+    /// The queued messages of shared subscriptions.
     pub(crate) fn shared(&self) -> impl Iterator<Item = &Held> {
         self.queue.iter().filter_map(|(_, way)| way.share.as_deref())
     }
 
-    /// Takes away what is a group's: what waits, and what is under way by one of `ids`.
+    /// Removes and returns the queued messages of shared subscriptions. Also drops the in-flight deliveries that `ids` selects.
     pub(crate) fn take_shared(&mut self, ids: impl Fn(u16) -> bool) -> Vec<Held> {
         self.open.retain(|open| !ids(open.id));
         let taken = self.shared().cloned().collect();
@@ -113,7 +112,7 @@ impl Outbox {
         }
     }
 
-    /// A subscription has begun that wants no message up to `since`.
+    /// Registers a new subscription, which receives only messages after `since`.
     pub(crate) fn begin(&mut self, filter: &str, since: u64) {
         match self.state {
             State::Idle => (self.state, self.cursor) = (State::Live, since + 1),
@@ -125,12 +124,11 @@ impl Outbox {
         }
     }
 
-    /// A subscription has ended.
     pub(crate) fn end(&mut self, filter: &str) {
         self.begun.remove(filter);
     }
 
-    /// Where a session goes on that is taken up again. `position`: messages below it have come.
+    /// The sequence at which a resumed session continues. `position` is the feed's next sequence.
     pub(crate) fn resume_at(&self, position: u64) -> u64 {
         let cursor = match self.state {
             State::Live => self.cursor.max(position),
@@ -143,7 +141,7 @@ impl Outbox {
     }
 }
 
-/// A message has been stored that the client's subscriptions match.
+/// Offers a newly stored message that matches the client's subscriptions.
 pub(crate) fn offer(connection: &Connection, conn: &Rc<Conn>, message: &Arc<Message>, way: Way) {
     let most = connection.local.front.config.load().max_queued;
     let mut is_new_record = false;
@@ -154,7 +152,7 @@ pub(crate) fn offer(connection: &Connection, conn: &Rc<Conn>, message: &Arc<Mess
         }
         if outbox.queue.len() >= most {
             (outbox.state, outbox.cursor) = (State::Behind, message.seq);
-            // The log keeps what sessions with a record wait for.
+            // The stream retains a backlog only for sessions that have a record.
             is_new_record = !std::mem::replace(&mut client.saved.is_kept, true) || client.saved.is_stale;
             return false;
         }
@@ -170,7 +168,7 @@ pub(crate) fn offer(connection: &Connection, conn: &Rc<Conn>, message: &Arc<Mess
     }
 }
 
-/// Sends what waits, as far as the client takes it.
+/// Sends queued messages while the client's window has space.
 pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
     // CONNACK must be the first packet [MQTT-3.2.0-1]; sending it pumps again.
     if !connection.session.borrow().is_welcome {
@@ -199,8 +197,8 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
                 qos: way.qos,
                 is_released: false,
             });
-            // The client must meet the packet id of a message of QoS 2 again, whatever becomes of this process; what comes behind
-            // such a message stays behind it.
+            // A QoS 2 packet ID must survive a crash, so the session is saved before sending. Later messages wait too, to keep
+            // the order.
             let is_saved_first = is_kept
                 && (way.qos == QoS::ExactlyOnce || holds)
                 && message.check(&client.principal, way.group.as_deref()).is_ok();
@@ -277,7 +275,7 @@ pub(crate) fn write(
     }
 }
 
-/// PUBACK, and PUBCOMP: the client is done with a message.
+/// Handles PUBACK and PUBCOMP, which complete a delivery.
 pub(crate) fn acknowledged(connection: &Connection, conn: &Rc<Conn>, id: u16) {
     let is_save_due = connection.with_client(|client| {
         let outbox = &mut client.outbox;
@@ -304,7 +302,7 @@ pub(crate) fn acknowledged(connection: &Connection, conn: &Rc<Conn>, id: u16) {
     pump(connection, conn);
 }
 
-/// PUBREC: the client has a message of QoS 2.
+/// Handles PUBREC, the client's receipt of a QoS 2 message.
 pub(crate) fn received(connection: &Connection, conn: &Rc<Conn>, id: u16, code: ReasonCode) {
     if code.is_error() {
         return acknowledged(connection, conn, id);
@@ -327,7 +325,7 @@ pub(crate) fn received(connection: &Connection, conn: &Rc<Conn>, id: u16, code: 
     }
 }
 
-/// Sends again what the client has not acknowledged.
+/// Resends the unacknowledged deliveries of a resumed session.
 pub(crate) fn send_again(connection: &Connection, conn: &Rc<Conn>, open: &[Again]) {
     if open.is_empty() {
         return;

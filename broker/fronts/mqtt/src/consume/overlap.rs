@@ -1,4 +1,4 @@
-//! One copy of a live message for an MQTT 3 client whose subscriptions overlap. It cannot tell several copies apart.
+//! Deduplicates live messages for an MQTT 3 client with overlapping subscriptions, since it cannot tell the copies apart.
 
 use std::collections::HashMap;
 
@@ -6,14 +6,14 @@ use mainstem_core::interest::{Trie, Value};
 use mainstem_core::subject;
 use mainstem_mqtt_store::subscription::Options;
 
-/// With more subscriptions, the index is built without comparing them.
+/// Above this many subscriptions, the index is built without first checking for overlaps.
 const MAX_COMPARED: usize = 16;
 
 /// An index of the client's unshared subscriptions. Most clients need none.
 #[derive(Default)]
 pub(crate) struct Overlaps(Option<Box<Trie<Ids>>>);
 
-/// Subscription IDs, as the core has them.
+/// Subscription IDs as registered with the core.
 #[derive(Clone, Default)]
 struct Ids(Vec<Vec<u8>>);
 

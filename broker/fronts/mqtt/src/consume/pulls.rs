@@ -1,32 +1,32 @@
-//! What a member of a group has asked its consumer for.
+//! Tracks a shared subscription member's outstanding pull requests.
 
 use std::time::{Duration, Instant};
 
-/// How long a request stands. A link can lose requests and deliveries, so a busy member renews its requests sooner.
+/// Expiry of a pull request. A link can lose requests and deliveries, so a busy member renews its requests sooner.
 const IDLE_EXPIRY: Duration = Duration::from_secs(60);
 const BUSY_EXPIRY: Duration = Duration::from_secs(5);
 /// A request counts as lost this long after its expiry.
 const LATE: Duration = Duration::from_secs(2);
 
-/// Requests that stand, oldest first.
+/// Outstanding pull requests, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     standing: Vec<Request>,
     last: u64,
-    /// No message has arrived since the last request.
+    /// Whether no message has arrived since the last request.
     is_idle: bool,
 }
 
 #[derive(Debug)]
 struct Request {
     number: u64,
-    /// Messages that did not come yet.
+    /// Requested messages that have not arrived yet.
     left: u64,
     lost_at: Instant,
 }
 
 impl Requests {
-    /// Messages that are still to come.
+    /// Drops lost requests, and returns the number of messages still expected.
     pub(crate) fn asked(&mut self) -> u64 {
         self.standing.retain(|request| Instant::now() < request.lost_at);
         self.standing.iter().map(|request| request.left).sum()
@@ -37,7 +37,7 @@ impl Requests {
         if self.is_idle { IDLE_EXPIRY } else { BUSY_EXPIRY }
     }
 
-    /// Asks for so many more. Returns the request's number.
+    /// Records a request for `messages` more, and returns its ID.
     pub(crate) fn add(&mut self, messages: u64) -> u64 {
         self.last += 1;
         self.standing.push(Request {
@@ -49,7 +49,7 @@ impl Requests {
         self.last
     }
 
-    /// One more message of a request came. After a change of the leader more may come than were asked for.
+    /// Counts a message received for a request. After a leader change, more may arrive than were requested.
     pub(crate) fn came(&mut self, number: u64) {
         self.is_idle = false;
         if let Some(request) = self.standing.iter_mut().find(|request| request.number == number) {
@@ -60,19 +60,18 @@ impl Requests {
         }
     }
 
-    /// Nothing more comes of a request.
+    /// Removes a request that has ended.
     pub(crate) fn over(&mut self, number: u64) {
         self.standing.retain(|request| request.number != number);
     }
 
-    /// Nothing more comes of any.
     pub(crate) fn clear(&mut self) {
         self.standing.clear();
         self.is_idle = false;
     }
 }
 
-/// The number of the request that the subject of an inbox ends with; 0: none.
+/// Parses the request ID from the last token of an inbox subject, or returns 0.
 pub(crate) fn request_of(subject: &[u8]) -> u64 {
     let last = subject.rsplit(|byte| *byte == b'.').next().unwrap_or_default();
     let number = std::str::from_utf8(last).ok().and_then(|last| last.parse().ok());
@@ -90,7 +89,7 @@ mod tests {
         requests.came(first);
         assert_eq!(requests.asked(), 6);
         requests.came(first);
-        // It is over already, and one of an earlier leader is not known.
+        // Messages for a finished request, or for an unknown one from an earlier leader, are ignored.
         requests.came(first);
         requests.over(first);
         requests.came(99);

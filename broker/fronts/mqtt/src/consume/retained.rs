@@ -24,20 +24,20 @@ use crate::error::{CloseReason, code_of};
 use crate::session::client::Client;
 use crate::session::persistence;
 
-/// The next page is read when no more than this waits for the socket.
+/// The next page is read only while the socket's pending output is at most this size.
 const WAITING_BYTES: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
-/// With more retained messages queued for a client, those of its new subscriptions are read later.
+/// While a client has more retained bytes queued, replays for its new subscriptions are postponed.
 const MAX_QUEUED_BYTES: usize = 8 << 20;
-/// The total size of the unacknowledged retained messages that a session record holds.
+/// Limit on the total size of the unacknowledged retained messages copied into a session record.
 const MAX_COPIED_BYTES: usize = 32 << 10;
-/// Pipelined subscriptions that share one read.
+/// Maximum number of pipelined subscriptions that share one read.
 const MAX_MERGED: usize = 128;
-/// How long a read waits for an election.
+/// Time limit for retrying a read during an election.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A subscription whose retained messages are wanted.
+/// A subscription to replay retained messages for: its subject filters and options.
 pub(crate) type Wanted = (Vec<Vec<u8>>, Options);
 
 /// The retained messages of one SUBSCRIBE.
@@ -46,9 +46,10 @@ struct Replay {
     wanted: Vec<Wanted>,
     /// The next sequence to read; 0 before the first page.
     next: u64,
-    /// Later values reach the subscriptions as ordinary messages. An estimate before the first page.
+    /// The last sequence to replay, estimated until the first page is read. Later values reach the subscriptions as ordinary
+    /// messages.
     last: u64,
-    /// It began on an earlier connection, which may have sent its QoS 0 messages.
+    /// Whether it began on an earlier connection, which may have sent its QoS 0 messages.
     is_resumed: bool,
 }
 
@@ -70,9 +71,9 @@ impl Replay {
 /// A client's retained messages, from SUBSCRIBE to their acknowledgement.
 #[derive(Default)]
 pub(crate) struct Replays {
-    /// Being read, in order. The client's other packets wait.
+    /// Replays being read, in order. The client's other packets wait for them.
     active: VecDeque<Replay>,
-    /// Continued once the queued messages are sent.
+    /// Replays that continue once the queued messages are sent.
     postponed: Vec<Replay>,
     /// The sequences in the outbox's queue, in its order.
     queued: VecDeque<(Replay, VecDeque<u64>)>,
@@ -94,7 +95,7 @@ impl Replays {
         true
     }
 
-    /// The oldest queued message has left the outbox's queue.
+    /// Records that the oldest queued retained message has left the outbox's queue.
     pub(crate) fn dequeued(&mut self, message: &Message) {
         self.queued_bytes = self.queued_bytes.saturating_sub(message.size_bytes());
         if let Some((_, sequences)) = self.queued.front_mut() {
@@ -122,7 +123,7 @@ impl Replays {
         });
     }
 
-    /// What a later connection has to [`resume`].
+    /// The unsent sequence range of each filter, for a later connection to [`resume`].
     pub(crate) fn unsent(&self) -> Vec<(Vec<u8>, u64, u64)> {
         let queued = self
             .queued
@@ -304,7 +305,8 @@ fn send(connection: &Connection, conn: &Rc<Conn>, messages: Vec<Message>, page: 
     }
 }
 
-/// Queues the QoS 1 and 2 messages of a page. Returns the others, and whether the session's record does not cover the page.
+/// Queues the QoS 1 and 2 messages of a page. Returns its QoS 0 messages, and whether the session record must be saved to cover
+/// the page.
 fn take_page(
     client: &mut Client,
     messages: Vec<Message>,
@@ -320,7 +322,7 @@ fn take_page(
         .filter(|(_, way)| !replay.is_resumed || way.qos != QoS::AtMostOnce)
         .partition(|(_, way)| way.qos == QoS::AtMostOnce);
     if durable.len() as u64 > client.outbox.room() {
-        // In this order, one sequence describes what remains.
+        // In sequence order, a single position describes the unsent remainder.
         durable.sort_by_key(|(message, _)| message.seq);
     }
     let sequences: VecDeque<_> = durable
@@ -346,7 +348,7 @@ fn take_page(
     Some((at_most_once, needs_saving))
 }
 
-/// How a message goes to a client with these subscriptions.
+/// The delivery options for a message, or `None` if none of these subscriptions matches.
 pub(crate) fn way_of(message: &Message, wanted: &[Wanted], index: &FilterIndex) -> Option<Way> {
     let is_special = message.subject.first() == Some(&b'$');
     let mut way: Option<Way> = None;

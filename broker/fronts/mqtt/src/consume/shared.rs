@@ -1,6 +1,6 @@
-//! Shared subscriptions with QoS 1 and 2, as a member has them: one consumer of the stream of messages serves the whole group, and
-//! each member asks it for as many messages as its client takes. What a client does not acknowledge before it goes is another
-//! member's at once.
+//! The member's side of shared subscriptions with QoS 1 and 2. One consumer of the message stream serves the whole group, and
+//! each member pulls as many messages as its client's window allows. Messages that a client leaves unacknowledged are requeued
+//! for the other members as soon as it disconnects.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -21,25 +21,25 @@ use crate::consume::outbox;
 use crate::consume::pulls::{Requests, request_of};
 use crate::session::client::Client;
 
-/// Where consumers deliver to members: the process, the connection and the subscription follow.
+/// Prefix of a member's inbox. The process ID, connection ID and slot follow.
 pub(crate) const INBOX: &str = "$MQTT.share.";
-/// Tells the subscription of an inbox from others, which never have this bit.
+/// Flag in the first byte of an inbox's subscription ID. Ordinary subscriptions never have it.
 const IS_INBOX: u8 = 0x80;
-/// What the reply of a delivery says if it is none: the request is over.
+/// Reply subject of a status message that ends a pull request.
 pub(crate) const AGAIN: &[u8] = b"again";
-/// The same, because there is no such consumer.
+/// Reply subject of a status message that reports a missing consumer.
 pub(crate) const GONE: &[u8] = b"gone";
-/// The delay before a declined message is offered again doubles between these.
+/// Bounds of the exponential backoff before a declined message is redelivered.
 const FIRST_DECLINE_DELAY_NS: u64 = 5_000_000;
 const MAX_DECLINE_DELAY_NS: u64 = 60_000_000_000;
 
-/// A client's part in groups.
+/// A client's shared subscriptions and their deliveries.
 #[derive(Default)]
 pub(crate) struct Shares {
     joined: Vec<Share>,
-    /// What is under way to the client, by packet id.
+    /// Deliveries in flight to the client, by packet ID.
     open: HashMap<u16, Held, foldhash::fast::RandomState>,
-    /// Those whose [claims](super::claims) are being written.
+    /// Packet IDs whose [claims](super::claims) are being written.
     pub(super) claiming: Vec<u16>,
 }
 
@@ -52,7 +52,7 @@ struct Share {
     requests: Requests,
 }
 
-/// A delivery of a group's consumer.
+/// Identifies a delivery of a group's consumer, for acknowledging it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(super) consumer: Arc<str>,
@@ -61,7 +61,7 @@ pub(crate) struct Held {
     delivered: u64,
 }
 
-/// What came to an inbox: it is looked at when the delivery that brought it is over.
+/// An inbox event, queued until the core's current delivery pass has finished.
 pub(crate) struct Arrived {
     conn: u64,
     place: usize,
@@ -71,13 +71,12 @@ pub(crate) struct Arrived {
 
 enum Word {
     Message(Box<(Message, [u64; 2])>),
-    /// The request is over.
     Again,
-    /// There is no such consumer.
+    /// The group's consumer does not exist.
     Gone,
 }
 
-/// The client is a member of the group of `filter` from now on.
+/// Joins the group of `filter`, or updates the options of an existing membership.
 pub(crate) fn join(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -120,12 +119,12 @@ pub(crate) fn join(
     Ok(())
 }
 
-/// The client leaves the group, if it is in it. What is under way to it stays there.
+/// Leaves the group, if the client is a member. Its in-flight deliveries stay with it.
 pub(crate) fn part(connection: &Connection, conn: &Rc<Conn>, filter: &str) {
     let place = connection.with_client(|client| {
         let joined = &mut client.shares.as_mut()?.joined;
         let place = joined.iter().position(|share| *share.filter == *filter)?;
-        // Its place stays: others' inboxes are named by theirs.
+        // Keep the slot, because the other memberships' inboxes are named by their index.
         joined[place].filter = Box::default();
         Some(place)
     });
@@ -144,7 +143,7 @@ fn inbox_id(conn: &Conn, place: usize) -> Vec<u8> {
     id
 }
 
-/// Asks the consumers for more if the client takes more than was asked for.
+/// Pulls more messages if the client's free capacity exceeds the outstanding requests.
 pub(crate) fn ask(connection: &Connection) {
     let Some(store) = connection.local.front.store() else {
         return;
@@ -155,7 +154,7 @@ pub(crate) fn ask(connection: &Connection) {
         };
         let is_member = |share: &&mut Share| !share.filter.is_empty();
         let members = shares.joined.iter_mut().filter(is_member).count() as u64;
-        // Each gets a part of the room, and one message at least.
+        // Each membership gets an equal share of the capacity, and at least one message.
         let Some(each) = client.outbox.room().checked_div(members).map(|each| each.max(1)) else {
             return;
         };
@@ -177,12 +176,12 @@ pub(crate) fn ask(connection: &Connection) {
     });
 }
 
-/// A subscription's id is one of an inbox.
+/// Whether a subscription ID belongs to an inbox.
 pub(crate) fn is_inbox(id: &[u8]) -> bool {
     id.first().is_some_and(|bits| bits & IS_INBOX != 0)
 }
 
-/// Something came to an inbox.
+/// Queues the messages and statuses that arrived at an inbox, and schedules their processing.
 pub(crate) fn arrive(connection: &Connection, run: &Run<'_>, id: &[u8]) {
     let (Some(conn), Some(place)) = (number(id, 1), number(id, 9)) else {
         return;
@@ -237,7 +236,7 @@ fn number(id: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(id.get(at..at + 8)?.try_into().ok()?))
 }
 
-/// What stands in the reply of a delivery.
+/// Encodes a delivery's metadata as its reply subject.
 pub(crate) fn handle_of(numbers: [u64; 5]) -> String {
     let [seq, timestamp_ns, consumer_seq, delivered, request] = numbers;
     format!("{seq}.{timestamp_ns}.{consumer_seq}.{delivered}.{request}")
@@ -302,7 +301,7 @@ fn take(
     outbox::pump(connection, conn);
 }
 
-/// A request for messages is over, or its consumer is.
+/// Handles the end of a pull request. If the consumer is missing, recreates it before pulling again.
 fn over(connection: &Connection, conn: &Rc<Conn>, (place, request): (usize, u64), is_gone: bool) {
     let gone = connection.with_client(|client| {
         let share = client.shares.as_mut()?.joined.get_mut(place)?;
@@ -333,18 +332,18 @@ fn over(connection: &Connection, conn: &Rc<Conn>, (place, request): (usize, u64)
 }
 
 impl Shares {
-    /// A delivery has its packet id.
+    /// Records a delivery under its packet ID.
     pub(crate) fn opened(&mut self, id: u16, held: &Held) {
         self.open.insert(id, held.clone());
     }
 }
 
-/// The group's consumer is done with a delivery: its client has it, or with QoS 2 its session.
+/// Acknowledges a delivery to the group's consumer, once the client has it or, for QoS 2, its session has claimed it.
 pub(crate) fn done(connection: &Connection, id: u16) {
     settle(connection, id, |_| AckKind::Ack);
 }
 
-/// Leaves a message that this member may not receive to the others. The keeper removes it if no member, connected or
+/// Leaves a message that this member may not receive to the others. Session maintenance removes it if no member, connected or
 /// not, may receive it.
 pub(crate) fn decline(connection: &Connection, id: u16) {
     settle(connection, id, |held| AckKind::Nak {
@@ -386,7 +385,7 @@ fn settle(connection: &Connection, id: u16, kind: impl FnOnce(&Held) -> AckKind)
     }
 }
 
-/// Gives others what the client had and did not acknowledge.
+/// Requeues the client's unacknowledged shared messages for the other members.
 pub(crate) fn give_back(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) {
     connection.local.own.sharing.borrow_mut().remove(&conn.id());
     let (Some(shares), Some(shelf)) = (&mut client.shares, &client.shelf) else {
@@ -410,7 +409,8 @@ pub(crate) fn give_back(connection: &Connection, conn: &Rc<Conn>, client: &mut C
     }
 }
 
-/// Says that clients are still at work on what they have. `is_new`: the consumers may have lost their requests.
+/// Extends the ack deadlines of this worker's shared deliveries. With `reset_requests`, also pulls again, because the consumers
+/// may have lost their requests.
 pub(crate) fn tend(local: &Local, is_new: bool) {
     let Some(store) = local.front.store() else { return };
     let sharing: Vec<u64> = local.own.sharing.borrow().iter().copied().collect();
@@ -443,7 +443,7 @@ pub(super) fn say(store: &Store, messages: &mainstem_streams::StreamRef, held: &
     store.streams.say(messages, &held.consumer, Said::Ack(ack));
 }
 
-/// A message of QoS 2 is the session's own as soon as that is written; until then, and with QoS 1, it is the group's.
+/// Whether a delivery belongs to the group rather than the session. A QoS 2 message passes to the session once recorded there.
 pub(crate) fn is_groups(seq: u64, qos: QoS) -> bool {
     seq & OF_SHARED != 0 && qos != QoS::ExactlyOnce
 }

@@ -21,15 +21,14 @@ use crate::session::persistence::{self, After};
 
 /// Average [`filter_cost`] that a session can afford for [`max_filters`] subscriptions.
 const AVERAGE_FILTER_COST: usize = 512;
-/// The [`filter_cost`] after which other connections get a turn.
+/// Total [`filter_cost`] after which a SUBSCRIBE yields to other connections.
 const TURN_COST: usize = 16 << 10;
 
-/// Filters in one SUBSCRIBE.
+/// Maximum number of filters in one SUBSCRIBE.
 fn max_filters(config: &MqttConfig) -> usize {
     config.max_subscriptions.max(16_384)
 }
 
-/// SUBSCRIBE.
 pub(crate) fn subscribe(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -128,7 +127,7 @@ fn add_pending(connection: &Connection, conn: &Rc<Conn>, mut answer: Answer) {
     }
 }
 
-/// What a client is told of its SUBSCRIBE, and what is to be done before and after that.
+/// A SUBSCRIBE in progress: its reason codes so far, and the work remaining before and after SUBACK.
 #[derive(Default)]
 struct Answer {
     id: u16,
@@ -136,15 +135,15 @@ struct Answer {
     /// Filters that are still to be added, with their options.
     pending: VecDeque<(Box<str>, Filter<'static>)>,
     codes: Vec<ReasonCode>,
-    /// Each filter was already subscribed to with the same options.
+    /// Whether every filter so far was already subscribed to with the same options.
     is_repeated: bool,
-    /// By filter, so that a repeated one is looked up once.
+    /// Subscriptions that get retained messages, keyed by filter so that a repeated one is replayed once.
     wanted: BTreeMap<Box<str>, Wanted>,
-    /// Shared subscriptions whose consumers have to be there, with their places among the codes.
+    /// Shared subscriptions that need a consumer, each with its index in `codes`.
     groups: Vec<(usize, Box<str>)>,
 }
 
-/// Becomes a member of groups.
+/// Creates the consumers of the shared subscriptions, joins their groups, and finishes the SUBSCRIBE.
 fn join_groups(connection: &Connection, mut answer: Answer) {
     let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
     let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
@@ -169,7 +168,7 @@ fn join_groups(connection: &Connection, mut answer: Answer) {
                         shared::join(connection, conn, &filter, options).map_err(refusal)
                     }
                     (Err(ReasonCode::QUOTA_EXCEEDED), _) => Err(ReasonCode::QUOTA_EXCEEDED),
-                    // SUBACK has no code for a server that is not available.
+                    // SUBACK has no "server unavailable" code.
                     _ => Err(ReasonCode::UNSPECIFIED_ERROR),
                 };
                 if let Err(code) = joined {
@@ -184,7 +183,7 @@ fn join_groups(connection: &Connection, mut answer: Answer) {
     }));
 }
 
-/// SUBACK, when the session is safe as it is now, and the retained messages.
+/// Schedules the retained messages, and sends SUBACK once the session's subscriptions are saved.
 fn finish(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
     if !answer.wanted.is_empty() {
         let wanted: Vec<Wanted> = answer.wanted.into_values().collect();
@@ -252,7 +251,7 @@ fn add(
     };
     let options = authorize(connection, filter.filter, options).ok_or(refusal(SubscribeError::Forbidden))?;
     answer.is_repeated &= old == Some(options);
-    // Messages on their way to the replaced subscription are not lost.
+    // Keep the replaced subscription's pending messages.
     let since = old.filter(|old| old.qos != QoS::AtMostOnce).map(|_| 0);
     let Subjects { group, filters } =
         set(connection, conn, filter.filter, options, since).map_err(refusal)?;
@@ -275,7 +274,7 @@ fn authorize(connection: &Connection, filter: &str, options: Options) -> Option<
     connection.with_client(|client| options.authorize(&client.principal, filter))?
 }
 
-/// Adds or replaces a subscription; `since` is as in [`begin`]. After an error the client has none for this filter.
+/// Adds or replaces a subscription; `since` is as in [`register`]. After an error the client has none for this filter.
 fn set(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -300,8 +299,8 @@ fn set(
     Ok(subjects)
 }
 
-/// Makes a subscription known to the core, and to the feed if it wants stored messages. `since`: it has those up to there;
-/// `None`: it begins now. Returns the last message that the feed does not bring.
+/// Registers a subscription with the core and, for unshared QoS 1 and 2, with the feed. The feed skips messages up to `since`,
+/// which defaults to the stream's current end. Returns that sequence if the feed is used.
 fn begin(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -331,7 +330,7 @@ fn begin(
     interest.position = interest
         .position
         .max(shelf.fed_from.load(std::sync::atomic::Ordering::Relaxed));
-    // Where there is no replica, what has come here is the best that is known.
+    // Without a local replica, the feed's position is the best estimate of the stream's end.
     let since = since.or(tail.map(|tail| tail.last_seq()));
     let since = since.unwrap_or(interest.position.saturating_sub(1));
     for (index, filter) in subjects.filters.iter().enumerate() {
@@ -340,7 +339,7 @@ fn begin(
     Ok(Some(since))
 }
 
-/// Ends a subscription.
+/// Removes a subscription from the core and the feed.
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects, options: Options) {
     for (index, filter) in subjects.filters.iter().enumerate() {
         let options = options.at(index);
@@ -356,7 +355,6 @@ pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects,
     }
 }
 
-/// UNSUBSCRIBE.
 pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, packet: &Unsubscribe<'_>) {
     let mut codes = Vec::new();
     for filter in packet.filters() {
@@ -375,7 +373,7 @@ pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, packet: &Uns
     }
 }
 
-/// Ends a client's subscription; false: there is none.
+/// Removes a client's subscription, and returns whether it existed.
 pub(crate) fn remove(connection: &Connection, conn: &Rc<Conn>, filter: &str) -> bool {
     let old = connection.with_client(|client| client.remove_subscription(filter));
     let Some(old) = old.flatten() else { return false };

@@ -1,4 +1,4 @@
-//! Messages of QoS 1 and 2 that come from a client, until it has its answers.
+//! Tracks a client's QoS 1 and 2 publishes until they are acknowledged.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -12,47 +12,46 @@ use wire_mqtt::{QoS, ReasonCode, Version, encode};
 use crate::publish::retain::Deferred;
 use crate::publish::storing::Incoming;
 
-/// Publishes that wait for their answers, at most; then the client is not read from.
+/// Maximum number of unacknowledged publishes. At the limit, the socket is not read.
 const MAX_AWAITED: usize = 4_096;
-/// The same limit for the payloads that are kept until then.
+/// The same limit for the payloads kept until acknowledgement.
 const MAX_KEPT_BYTES: usize = 32 << 20;
 
-/// What the client has sent, and was not answered for.
+/// A client's unacknowledged publishes and unreleased packet IDs.
 #[derive(Default)]
 pub(crate) struct Inbound {
-    /// Answers go out in the order of the publishes.
+    /// Pending acknowledgements, which are sent in the order of the publishes.
     awaited: VecDeque<Awaited>,
-    /// Number of the first of them.
+    /// The publish number of the front of `awaited`.
     first: u64,
-    /// Packet ids of QoS 2 that the client has not released, each with a number that is new each time: a message that is
-    /// stored again has the same one.
+    /// Unreleased QoS 2 packet IDs, each with a random nonce for its deduplication ID. A retransmission reuses the nonce.
     pub(crate) received: HashMap<u16, u32, foldhash::fast::RandomState>,
-    /// Those that came again on this connection: a client sends a message again when it is back, and not before.
+    /// Packet IDs retransmitted on this connection. A client may retransmit only once, after reconnecting.
     repeated: HashSet<u16, foldhash::fast::RandomState>,
-    /// Those of an earlier connection: nobody knows whether their messages were stored.
+    /// Packet IDs whose messages may or may not be stored, such as those from an earlier connection.
     unsure: HashSet<u16, foldhash::fast::RandomState>,
     kept_bytes: usize,
-    /// Only in a cluster.
+    /// Set only in a cluster.
     pub(crate) pipeline: Option<Pipeline>,
     pub(crate) deferred: Option<Box<Deferred>>,
     /// Exceeding Receive Maximum at QoS 2 ends the connection. Clients that replay a backlog often ignore the limit, and would
     /// do so again after each reconnect, so this applies only to new, temporary sessions that have resent nothing.
     pub(crate) enforces_maximum: bool,
-    /// The client resends a message that a full destination refused, under the same packet ID.
+    /// Whether the client resends a message that a full destination refused, under the same packet ID.
     retries_when_full: bool,
     /// Refused QoS 1 publishes that have not been resent yet.
     pub(crate) resends: Resends,
-    /// A refusal is ending the connection.
+    /// Whether the connection is closing because a publish was refused.
     pub(crate) is_refused: bool,
 }
 
 struct Awaited {
     id: u16,
     qos: QoS,
-    /// Streams that have not said yet that they have it.
+    /// Number of writes whose outcome is still pending.
     parts: u8,
     code: ReasonCode,
-    /// Kept if it may have to be set aside or recognized again, or is a retransmission.
+    /// Kept if it may have to be quarantined or recognized later, or is a retransmission.
     message: Option<Arc<Incoming>>,
     /// Set once a QoS 1 message has been routed.
     copies: Option<Copies>,
@@ -83,7 +82,8 @@ impl Inbound {
         }
     }
 
-    /// A message that `parts` streams have to take, and its answer if they do; returns its number.
+    /// Registers a publish that needs `pending_writes` writes, and is acknowledged with `code` if they succeed. Returns its
+    /// publish number.
     pub(crate) fn expect(&mut self, id: u16, qos: QoS, parts: u8, code: ReasonCode) -> u64 {
         self.awaited.push_back(Awaited {
             id,
@@ -105,14 +105,14 @@ impl Inbound {
         self.awaited.len() >= MAX_AWAITED || self.kept_bytes >= MAX_KEPT_BYTES
     }
 
-    /// The answer waits for one more write.
+    /// Makes the acknowledgement wait for one more write.
     pub(crate) fn add_part(&mut self, number: u64) {
         if let Some(awaited) = self.awaited(number) {
             awaited.parts += 1;
         }
     }
 
-    /// Keeps a message until it is answered.
+    /// Keeps a message until it is acknowledged.
     pub(crate) fn keep(&mut self, message: &Arc<Incoming>) {
         if let Some(awaited) = self.awaited(message.number) {
             awaited.message = Some(Arc::clone(message));
@@ -154,13 +154,13 @@ impl Inbound {
         resends
     }
 
-    /// What the session knows of an earlier connection.
+    /// Restores the unreleased packet IDs of a resumed session.
     pub(crate) fn resume(&mut self, received: Vec<(u16, u32)>) {
         self.received = received.into_iter().collect();
         self.unsure = self.received.keys().copied().collect();
     }
 
-    /// A message of QoS 2 has come again, and may not have been stored: then its number.
+    /// Returns the nonce of a retransmitted QoS 2 message, if its first attempt may not have been stored.
     pub(crate) fn take_unsure(&mut self, id: u16) -> Option<u32> {
         self.unsure
             .remove(&id)
@@ -168,12 +168,12 @@ impl Inbound {
             .flatten()
     }
 
-    /// A message of QoS 2 has come again; false: not for the first time.
+    /// Records a QoS 2 retransmission. Returns false if it is not the first on this connection.
     pub(crate) fn may_repeat(&mut self, id: u16) -> bool {
         self.repeated.insert(id)
     }
 
-    /// The client forgets a packet id.
+    /// Frees a packet ID on PUBREL.
     pub(crate) fn release(&mut self, id: u16) {
         self.received.remove(&id);
         self.repeated.remove(&id);
@@ -191,12 +191,12 @@ impl Inbound {
             .is_some_and(|id| self.received.remove(&id).is_some())
     }
 
-    /// The answer for the packet id is still to come.
+    /// Whether the acknowledgement for the packet ID is still pending.
     pub(crate) fn awaits(&self, id: u16) -> bool {
         self.awaited.iter().any(|awaited| awaited.id == id)
     }
 
-    /// A stream has taken a message, or not.
+    /// Records the outcome of one of a publish's writes.
     pub(crate) fn done(&mut self, number: u64, code: ReasonCode) {
         if let Some(awaited) = self.awaited(number) {
             awaited.parts = awaited.parts.saturating_sub(1);
@@ -206,7 +206,7 @@ impl Inbound {
         }
     }
 
-    /// Appends the answers that are due.
+    /// Appends the acknowledgements that are due.
     pub(crate) fn answer(&mut self, out: &mut Vec<u8>, version: Version) {
         while self.awaited.front().is_some_and(|awaited| awaited.parts == 0)
             && let Some(Awaited {

@@ -1,4 +1,4 @@
-//! PUBLISH from a client: to whoever subscribes now, and with QoS 1 and 2, or to be retained, to the streams.
+//! Handles PUBLISH from a client. Messages go to live subscribers, and QoS 1, QoS 2 and retained ones also to streams.
 
 pub(crate) mod inbound;
 pub(crate) mod retain;
@@ -26,13 +26,13 @@ use crate::front::count;
 use crate::publish::storing::{Accepted, Incoming, NOBODY};
 use crate::session::persistence::{self, After};
 
-/// Levels that any topic may have: the core takes no more.
+/// The core's limit on subject tokens also bounds topic levels.
 const MAX_LEVELS: usize = subject::MAX_TOKENS;
 
-/// Each delivery converts a message's properties one by one.
+/// Limits the cost of a delivery, which converts properties one by one.
 const MAX_PROPERTIES: usize = 4_096;
 
-/// What limits and permissions need to know of a message's payload and properties.
+/// The size and reply subject of a message, for checking limits and permissions.
 #[derive(Clone)]
 pub(crate) struct Summary {
     bytes: usize,
@@ -80,7 +80,7 @@ impl Summary {
     }
 }
 
-/// Nothing of it but topic and payload is to be looked at.
+/// Whether a publish qualifies for the fast path: QoS 0 with only a topic and a payload.
 pub(crate) fn is_plain(publish: &Publish<'_>, max_payload: usize) -> bool {
     publish.qos == QoS::AtMostOnce
         && !publish.retain
@@ -89,7 +89,7 @@ pub(crate) fn is_plain(publish: &Publish<'_>, max_payload: usize) -> bool {
         && publish.payload.len() <= max_payload
 }
 
-/// Publishes a plain message, and those of the same topic behind it. Returns where the next packet begins.
+/// Publishes a plain message and the following plain ones with the same topic. Returns the offset of the next packet.
 pub(crate) fn run(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -137,7 +137,7 @@ pub(crate) fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>
     Ok(subject)
 }
 
-/// Publishes a message of any kind.
+/// Publishes a message that does not qualify for the fast path.
 pub(crate) fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -310,14 +310,14 @@ fn may_store_again(connection: &Connection, subject: &[u8]) -> bool {
     is_permitted == Some(true)
 }
 
-/// Nobody subscribes, and no session waits for anything.
+/// Whether the subject has no subscriber or route, and the account has no stored sessions.
 fn is_for_nobody(shelf: &Shelf, subject: &[u8]) -> bool {
     !shelf.has_sessions.load(Ordering::Relaxed)
         && !shelf.account.has_interest(subject)
         && !shelf.routes.has_route(subject)
 }
 
-/// The topic, also where the client has only named its number.
+/// Returns the packet's topic, recording or resolving its topic alias.
 fn resolve_alias(connection: &Connection, packet: &Publish<'_>) -> Result<Box<str>, CloseReason> {
     if packet.topic_alias == 0 {
         return Ok(packet.topic.into());
@@ -340,7 +340,7 @@ fn resolve_alias(connection: &Connection, packet: &Publish<'_>) -> Result<Box<st
     known.flatten().ok_or_else(unknown)
 }
 
-/// Whether a message of QoS 1 or 2 has not come before. One of QoS 2 that has is answered again.
+/// Whether a QoS 1 or 2 publish is new. For a QoS 2 duplicate that was already acknowledged, repeats the PUBREC.
 fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Result<bool, CloseReason> {
     let most = usize::from(connection.local.front.config.load().receive_maximum);
     let known = connection.with_client(|client| {
@@ -388,7 +388,7 @@ fn refuse(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>, code: 
     }
 }
 
-/// Sends what is due of answers to publishes.
+/// Sends the PUBACKs and PUBRECs that are due.
 pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>) {
     let worker = &connection.local.worker;
     worker.enqueue(conn, |out| {
@@ -396,10 +396,10 @@ pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>) {
     });
 }
 
-/// PUBREL: the client forgets a packet id of QoS 2, and so does the session.
+/// Handles PUBREL, which frees a QoS 2 packet ID in the session.
 pub(crate) fn released(connection: &Connection, conn: &Rc<Conn>, id: u16) {
     let answered = connection.with_client(|client| {
-        // Also if it is not known any more: the answer to an earlier release was lost then.
+        // Respond even if the ID is unknown, which means that an earlier PUBCOMP was lost.
         client.inbound.release(id);
         let mut packet = Vec::new();
         encode::pubcomp(&mut packet, client.version, id, ReasonCode::SUCCESS);

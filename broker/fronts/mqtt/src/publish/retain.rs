@@ -1,8 +1,8 @@
-//! Writing retained values.
+//! Writes retained values.
 //!
-//! In a cluster the value is committed before the message, or any later one of its connection, is routed. Whoever hears of it can
-//! then read it on any node, and the value of a [fenced](mainstem_mqtt_store::fence) connection reaches nobody. The publishes of one
-//! read share that wait; the socket is not read meanwhile.
+//! In a cluster, the value is committed before its message, or any later one from the same connection, is routed. A subscriber
+//! that receives the message can then read the value on any node, and the value of a [fenced](crate::session::fence) connection
+//! reaches no subscriber. The publishes of one read share that wait, during which the socket is not read.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Storing what clients publish at its durable destinations, and handling the outcome.
+//! Stores clients' publishes at their durable destinations, and handles the outcomes.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::error::CloseReason;
 use crate::publish;
 use crate::session::persistence::{self, After};
 
-/// The number of a QoS 0 message, which has no acknowledgement.
+/// The publish number of a QoS 0 message, which has no acknowledgement.
 pub(crate) const NOBODY: u64 = u64::MAX;
 /// An MQTT 3 client resends a refused message as soon as it is disconnected, so this limits its rate of attempts.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
@@ -35,11 +35,11 @@ pub(crate) struct Incoming {
     pub(crate) payload: Vec<u8>,
     pub(crate) qos: QoS,
     pub(crate) needs_retaining: bool,
-    /// A retransmission, which live subscribers have already received.
+    /// Whether it is a retransmission, which live subscribers have already received.
     pub(crate) is_resent: bool,
     /// The destinations that earlier attempts of a QoS 1 message reached.
     pub(crate) committed: Committed,
-    /// Its place among the acknowledgements.
+    /// Its position in the order of acknowledgements.
     pub(crate) number: u64,
     /// The deduplication ID, or empty.
     pub(crate) msg_id: Vec<u8>,
@@ -195,7 +195,7 @@ fn may_be_stored(connection: &Connection, number: u64, error: &Error) -> bool {
         )
 }
 
-/// Asks for a retransmission. MQTT 3 has no other way to refuse a message.
+/// Disconnects after a delay, so that the client retransmits. MQTT 3 has no other way to refuse a message.
 fn disconnect_later(connection: &Connection, error: &Error) {
     connection.with_client(|client| client.inbound.is_refused = true);
     // The session record needs format 6 for the resend, and the delay leaves time to activate it.
@@ -211,7 +211,7 @@ fn disconnect_later(connection: &Connection, error: &Error) {
     connection.wake();
 }
 
-/// Without an acknowledgement, an MQTT 3 client would resend the message forever.
+/// Quarantines a permanently refused message and then acknowledges it. Otherwise an MQTT 3 client would resend it forever.
 fn acknowledge_when_set_aside(connection: &Connection, conn: &Rc<Conn>, number: u64, error: Error) {
     let known = connection.with_client(|client| {
         Some((

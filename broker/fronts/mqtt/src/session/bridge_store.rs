@@ -1,4 +1,4 @@
-//! What a bridge needs from the store besides its session: retained messages, a table of its own, events and undeliverable messages.
+//! Storage for bridges beyond their sessions: retained messages, a private table, events and undeliverable messages.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub struct BridgeStore {
     store: Arc<Store>,
     shelf: Arc<Shelf>,
     bridge: String,
-    /// `None` until all nodes know format 5.
+    /// `None` until all nodes support format 5.
     table: OnceCell<Option<StreamRef>>,
 }
 
@@ -127,7 +127,7 @@ impl BridgeStore {
         self.store.end_of(self.account(), &MESSAGES).await
     }
 
-    /// See [`Routes::set_aside`](mainstem_routing::Routes::set_aside).
+    /// Stores an undeliverable message for operators; see [`Routes`](mainstem_routing::Routes).
     pub async fn set_aside(
         &self,
         reason: &str,

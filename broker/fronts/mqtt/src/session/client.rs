@@ -1,4 +1,4 @@
-//! A client that was let in, and what it subscribes to.
+//! The state of a connected client, and its subscription options and filters.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -20,7 +20,7 @@ use crate::session::persistence::Saved;
 
 /// What each level of a filter adds to its cost, for its nodes in the subject tries.
 const LEVEL_COST: usize = 32;
-/// Total size of the topics that have an alias towards one client.
+/// Limit on the total size of the aliased topics sent to one client.
 const MAX_ALIASED_BYTES: usize = 1 << 20;
 
 pub(crate) struct Client {
@@ -31,35 +31,35 @@ pub(crate) struct Client {
     /// The account's limit, cached for the publish path.
     pub(crate) max_payload: usize,
     pub(crate) version: Version,
-    /// Without a packet for so long it is taken for gone.
+    /// The client is disconnected after this long without a packet: 1.5 times its keep alive.
     pub(crate) patience: Option<Duration>,
-    /// It is another broker's connection, which gets none of its own messages, and retained ones as such.
+    /// Whether it is another broker's bridge. All its subscriptions get No Local and Retain As Published.
     pub(crate) is_bridge: bool,
-    /// Longer packets must not be sent to it.
+    /// The client's Maximum Packet Size.
     pub(crate) max_packet_bytes: usize,
-    /// Topics that it has given numbers to, the first of which is 1.
+    /// Topics that the client has aliased. Index 0 is alias 1.
     pub(crate) aliases: Vec<Box<str>>,
-    /// Numbers of topics that it is sent.
+    /// Topic aliases for messages sent to the client.
     pub(crate) own_aliases: RefCell<Aliases>,
     pub(crate) will: Option<Will>,
-    /// How long the session outlives the connection.
+    /// The session expiry interval.
     pub(crate) expiry_s: u32,
     pub(crate) subscriptions: HashMap<Box<str>, Options, foldhash::fast::RandomState>,
     /// The sum of [`filter_cost`] over `subscriptions`.
     pub(crate) filter_cost: usize,
-    /// It has, or has had, a subscription with No Local.
+    /// Whether it has, or has had, a subscription with No Local.
     pub(crate) uses_no_local: bool,
     pub(crate) overlaps: Overlaps,
-    /// Its publishes [wait](crate::publish::retain) for its retained values.
+    /// Whether its publishes [wait](crate::publish::retain) for its retained values to be committed.
     pub(crate) defers_publishes: bool,
     pub(crate) inbound: Inbound,
     pub(crate) outbox: Outbox,
     pub(crate) saved: Saved,
-    /// Its part in groups; `None`: it was in none.
+    /// `None` until it joins a shared subscription.
     pub(crate) shares: Option<Box<Shares>>,
-    /// Its account's streams; `None`: there are none here, and all goes with QoS 0.
+    /// `None` if the account has no streams here, which limits the client to QoS 0.
     pub(crate) shelf: Option<Arc<Shelf>>,
-    /// Subjects of live messages that came while retained ones are being looked up: those are older.
+    /// Subjects of live messages delivered during a retained replay. Their retained values are older, and are skipped.
     pub(crate) live: RefCell<Option<HashSet<Box<[u8]>>>>,
     pub(crate) replays: Replays,
 }
@@ -94,13 +94,13 @@ impl Client {
         Some(options)
     }
 
-    /// Tells its messages from others', where it does not want its own.
+    /// A hash of the client ID that marks its messages, for No Local subscriptions.
     pub(crate) fn mark(&self) -> u32 {
         crc32c::crc32c(self.id.as_bytes())
     }
 }
 
-/// Topics that have a number: the first ones that come, as many as the client wants.
+/// Outgoing topic aliases, assigned first come, first served up to the client's maximum.
 #[derive(Debug, Default)]
 pub(crate) struct Aliases {
     most: u16,
@@ -108,15 +108,15 @@ pub(crate) struct Aliases {
     numbers: HashMap<Box<[u8]>, u16, foldhash::fast::RandomState>,
 }
 
-/// How a topic is written.
+/// The encoding of a topic in an outgoing PUBLISH.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Alias {
-    /// As it is.
+    /// The full topic, without an alias.
     #[default]
     None,
-    /// As it is, with a number for the next time.
+    /// The full topic, defining this alias.
     New(u16),
-    /// By its number alone.
+    /// Only this previously defined alias.
     Known(u16),
 }
 
@@ -145,7 +145,7 @@ impl Aliases {
         Alias::New(next)
     }
 
-    /// The client was not told of the last one.
+    /// Undoes the last assignment, because its packet was not sent.
     pub(crate) fn take_back(&mut self, topic: &[u8], alias: Alias) {
         if matches!(alias, Alias::New(_)) {
             self.numbers.remove(topic);
@@ -155,7 +155,7 @@ impl Aliases {
 }
 
 impl Alias {
-    /// What stands where the topic does.
+    /// The packet's topic field, which is empty for a known alias.
     pub(crate) fn topic(self, topic: &[u8]) -> &[u8] {
         match self {
             Self::Known(_) => b"",

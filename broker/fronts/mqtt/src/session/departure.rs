@@ -17,11 +17,11 @@ use crate::connection::Connection;
 use crate::session::client::Client;
 use crate::session::persistence;
 
-/// Wills and expiries that are due within this time get a timer. The leader's index has the deadlines of all.
+/// Wills and expiries that are due within this time get a local timer. The leader's index covers all deadlines.
 const SOON_S: u32 = 60;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// While it exists, a new connection of the same client waits.
+/// The final writes of a closed connection. A new connection of the same client waits until it is dropped.
 pub(crate) struct Departure {
     store: Arc<Store>,
     shelf: Arc<Shelf>,
@@ -56,7 +56,7 @@ impl Departure {
         }
     }
 
-    /// Publishes `will`, and then leaves the session as `last`, or removes it if that holds nothing to keep.
+    /// Publishes `will`, then stores `last` as the session's record, or deletes the record if there is nothing to keep.
     pub(crate) fn start(
         mut self,
         connection: &Connection,

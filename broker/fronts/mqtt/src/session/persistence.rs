@@ -1,4 +1,4 @@
-//! Keeping a session: one record is on its way at a time, and what must not happen before it is safe waits for it.
+//! Saves a connected session. One record is in flight at a time, and actions that depend on it wait until it is committed.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,36 +28,36 @@ use crate::session::client::Client;
 
 #[derive(Default)]
 pub(crate) struct Saved {
-    /// The session outlives its connection.
+    /// Whether the session has a stored record to keep up to date.
     pub(crate) is_kept: bool,
-    /// Sequence of the record that stands; 0: none. Whoever takes the session over writes another one.
+    /// Sequence of the current record, or 0. Writes are conditional on it, which detects a takeover.
     pub(crate) seq: u64,
-    /// What the record on its way is for.
+    /// The actions that wait for the record in flight, if there is one.
     in_flight: Option<Vec<After>>,
     next: Vec<After>,
     is_wanted: bool,
-    /// A temporary session has changes that were not worth a write.
+    /// Whether a temporary session has changes that were not worth a write.
     pub(crate) is_stale: bool,
-    /// When unsaved acknowledgements are written at the latest.
+    /// Deadline for saving unsaved acknowledgements.
     pub(crate) deadline: Option<Instant>,
-    /// When it was written last.
+    /// Time of the last write.
     written: Option<Instant>,
     pub(crate) journal: Option<Box<Journal>>,
 }
 
-/// What happens when the session is safe as it is.
+/// An action that runs once the session's current state is committed.
 pub(crate) enum After {
-    /// The client is let in.
+    /// Sends CONNACK.
     Welcome(Box<connect::Welcome>),
-    /// The client gets an answer.
+    /// Sends an encoded response packet.
     Say(Vec<u8>),
-    /// A message of QoS 2 that came goes to the streams.
+    /// Stores an incoming QoS 2 message.
     Store(Accepted),
-    /// A QoS 2 message with this number gets a negative PUBREC.
+    /// Sends a negative PUBREC for the QoS 2 publish with this number.
     Refuse(u64, ReasonCode),
-    /// Deferred publishes are routed.
+    /// Routes the deferred publishes.
     Release,
-    /// A message of QoS 2 goes to the client.
+    /// Sends a QoS 2 message, or one queued behind it.
     Deliver {
         message: Arc<Message>,
         way: Way,
@@ -81,15 +81,15 @@ impl Saved {
         }
     }
 
-    /// A delivery waits for a record.
+    /// Whether a delivery is waiting for a record.
     pub(crate) fn holds_deliveries(&self) -> bool {
         let is_delivery = |after: &After| matches!(after, After::Deliver { .. });
         let in_flight = self.in_flight.iter().flatten();
-        // The last ones are the most likely.
+        // Search from the newest, where a delivery is most likely.
         self.next.iter().rev().chain(in_flight).any(is_delivery)
     }
 
-    /// An answer to the client waits for a record.
+    /// Whether a response is waiting for a record.
     pub(crate) fn holds_answers(&self) -> bool {
         self.next
             .iter()
@@ -97,12 +97,12 @@ impl Saved {
             .any(|after| matches!(after, After::Say(_)))
     }
 
-    /// What waits for the record in flight.
+    /// The actions that wait for the record in flight.
     pub(crate) fn waiting(&mut self) -> Option<&mut Vec<After>> {
         self.in_flight.as_mut()
     }
 
-    /// It was written so long ago that it is to be written again.
+    /// Whether the record is at least `after` old, and should be refreshed.
     pub(crate) fn is_due(&self, now: Instant, after: Duration) -> bool {
         let is_old = self
             .written
@@ -110,7 +110,7 @@ impl Saved {
         self.is_kept && is_old
     }
 
-    /// Its record can be replaced at once.
+    /// Whether no write is in flight.
     pub(crate) fn is_settled(&self) -> bool {
         self.in_flight.is_none()
     }
@@ -131,7 +131,7 @@ fn needs_record(client: &Client, after: Option<&After>) -> bool {
             .is_some()
 }
 
-/// Keeps the session as it is now, and then does `after`. One that ends with its connection is not kept.
+/// Saves the session, and then runs `after`. If the session needs no record, `after` runs immediately.
 pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<After>) {
     let mut now = None;
     connection.with_client(|client| {
@@ -149,8 +149,8 @@ pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<After
     }
 }
 
-/// Writes the record by which other nodes take over and fence the connection, and then does `after`. A session that is not kept
-/// writes only this one, and continues without it if the store refuses it.
+/// Writes the record by which other nodes take over and fence the connection, and then runs `after`. A temporary session writes
+/// only this one, and continues without it if the store refuses it.
 pub(crate) fn register(connection: &Connection, conn: &Rc<Conn>, after: After) {
     connection.with_client(|client| {
         client.saved.next.push(after);
@@ -226,7 +226,7 @@ fn put_segment(connection: &Connection, client: &mut Client, ticket: Ticket) -> 
     true
 }
 
-/// The session as it stands, without its client.
+/// The session's current record, not attached to any connection.
 pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
     let subscriptions = client.subscriptions.iter();
     Record {
@@ -268,8 +268,8 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
     }
 }
 
-/// Hands the record to its stream, in place of the one that is known. `ticket`: who is told; it is taken only if the stream takes
-/// the record.
+/// Submits the record, conditional on the sequence of the current one. `ticket` is called only if the stream accepts the
+/// submission.
 pub(crate) fn put(
     connection: &Connection,
     client: &Client,
@@ -287,7 +287,7 @@ pub(crate) fn put(
     let mut batch = connection.local.own.batch.borrow_mut();
     let mut publishing = match client.saved.is_kept {
         true => store::begin(&mut batch, &shelf.sessions, &subject, bytes, &conditions)?,
-        // A full store takes a registration too: it is small, and is removed with its connection.
+        // A full store also accepts a registration, since it is small and is deleted with its connection.
         false => batch.to_make_room(&shelf.sessions, bytes),
     };
     let message = store::message(&subject, b"", payload, conditions);
@@ -295,7 +295,7 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// The record is safe, or not.
+/// Handles the outcome of a record or journal write.
 pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64, Error>) {
     if connection.with_client(|client| journal::written(&mut client.saved.journal, result)) == Some(true) {
         return complete(connection, conn);
@@ -303,7 +303,7 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64
     let seq = match result {
         Ok(seq) => *seq,
         Err(Error::WrongLastSequence { .. }) if connect::look_again(connection, conn) => return,
-        // Another connection has written it: the client is there now.
+        // Another connection has taken the session over.
         Err(Error::WrongLastSequence { .. }) => {
             return connection.close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, ELSEWHERE));
         }
@@ -318,7 +318,7 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64
     }
 }
 
-/// Does what waited for the record, and writes the next one.
+/// Runs the actions that waited for the record, and writes the next one.
 pub(crate) fn complete(connection: &Connection, conn: &Rc<Conn>) {
     let due = connection.with_client(|client| client.saved.in_flight.take().unwrap_or_default());
     let mut has_deliveries = false;
@@ -327,7 +327,7 @@ pub(crate) fn complete(connection: &Connection, conn: &Rc<Conn>) {
         run(connection, conn, after);
     }
     if has_deliveries {
-        // A skipped delivery frees its place in the window without an acknowledgement.
+        // A skipped delivery frees its slot in the window without an acknowledgement.
         outbox::pump(connection, conn);
     }
     if connection.session.borrow().has_barrier() {

@@ -1,4 +1,4 @@
-//! One node's report about one message, in nats-server's JSON. It is published when nobody has anything to add.
+//! One node's trace report for one message, in nats-server's JSON. It is published when its last reference is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::front::Front;
 use crate::monitor::is_default;
 use crate::system::ServerInfo;
 
-/// What a connection is, by nats-server's number.
+/// nats-server's numeric connection kinds.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     Client = 0,
@@ -33,7 +33,7 @@ struct Event {
     what: What,
 }
 
-/// What happened.
+/// The fields of an event, by event type.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum What {
@@ -59,7 +59,7 @@ enum What {
     },
 }
 
-/// It leaves the node, or would.
+/// A delivery to a client or another node, real or simulated.
 #[derive(Default, Serialize)]
 pub(super) struct Egress {
     pub(super) kind: u8,
@@ -91,7 +91,7 @@ struct Asked<'a> {
     msgsize: usize,
 }
 
-/// Another node that gets the message, and for whom there.
+/// Another node that receives the message, and the subscriptions there that it is for.
 #[derive(Default)]
 pub(super) struct Peer {
     pub(super) node: u64,
@@ -106,7 +106,7 @@ struct Told {
     hops: usize,
 }
 
-/// A report that is being written. The last one who lets go of it sends it.
+/// A trace report under construction. Dropping it publishes it.
 pub(super) struct Report {
     pub(super) front: Arc<Front>,
     pub(super) account: Arc<Account>,
@@ -121,7 +121,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl Report {
-    /// About a message of so many bytes.
+    /// Starts the report for a message of `size` bytes.
     pub(super) fn new(
         front: &Arc<Front>,
         account: &Arc<Account>,
@@ -139,7 +139,7 @@ impl Report {
         }
     }
 
-    /// Where it came from: the first thing to be told.
+    /// Records the ingress event, which must be the first.
     pub(super) fn arrived(&self, kind: Kind, cid: u64, name: String) {
         let what = What::Ingress {
             kind: kind as u8,
@@ -152,7 +152,7 @@ impl Report {
         self.add("in", what);
     }
 
-    /// The message was not let in.
+    /// Adds an error to the ingress event.
     pub(super) fn refused(&self, why: String) {
         let mut told = self.told();
         if let Some(What::Ingress { error, .. }) = told.events.first_mut().map(|event| &mut event.what) {
@@ -160,12 +160,11 @@ impl Report {
         }
     }
 
-    /// The message leaves the node.
     pub(super) fn left(&self, egress: Egress) {
         self.add("eg", What::Egress(egress));
     }
 
-    /// Other nodes that get it. So many reports follow.
+    /// Takes the nodes that receive the message, and records their number as the hop count. Each sends its own report.
     pub(super) fn take_peers(&self) -> Vec<Peer> {
         let mut told = self.told();
         told.hops = told.peers.len();

@@ -1,4 +1,4 @@
-//! Other nodes tell by themselves what a message meets there: they are asked, beside the message.
+//! Tracing across nodes. A trace request is sent separately from the message, and each receiving node publishes its own report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,27 +10,27 @@ use super::event::{Egress, Kind, Report};
 use super::request::Request;
 use crate::front::Front;
 
-/// What is forwarded between nodes on this channel. Nodes that know it not do nothing with [`SUBJECT`].
+/// Link channel for trace requests. Nodes that do not know the channel ignore [`SUBJECT`].
 const CHANNEL: u8 = front_jetstream::TRACE_CHANNEL;
 const SUBJECT: &[u8] = b"_TRACE";
 const HOP: &str = "Nats-Trace-Hop";
 
-/// Where would this message go at your node? Its subject travels as the reply subject.
+/// Asks a node to report where it would deliver a message. The message's subject travels as the reply subject.
 #[derive(Debug, Deserialize, Serialize)]
 struct Question {
     dest: String,
     hop: String,
     header: BTreeMap<String, Vec<String>>,
     size: usize,
-    /// Subscriptions outside of queue groups get it.
+    /// Whether subscriptions outside queue groups receive the message.
     plain: bool,
-    /// A member of each of these gets it.
+    /// Queue groups in which one member receives it.
     queues: Vec<String>,
-    /// Name of the server that asks.
+    /// Name of the requesting server.
     server: String,
 }
 
-/// Asks the nodes that get the message, or would, to report as well.
+/// Requests a report from each node that receives the message, or would receive it.
 pub(super) fn ask_peers(report: &Report, conn: u64) {
     let peers = report.take_peers();
     if peers.is_empty() {
@@ -85,7 +85,7 @@ fn ask(front: &Front, node: u64, source: Source, subject: &[u8], question: &Ques
     front.node.forward(node, CHANNEL, source, &run).is_ok()
 }
 
-/// Reports about a message that came to another node.
+/// Handles another node's trace requests by publishing this node's reports.
 pub(crate) fn asked(front: &Arc<Front>, source: Source, run: &Run<'_>) {
     let Some(account) = front.node.accounts.get(source.account) else {
         return;
@@ -110,7 +110,7 @@ pub(crate) fn asked(front: &Arc<Front>, source: Source, run: &Run<'_>) {
         header.insert(HOP.to_owned(), vec![hop]);
         let request = Request {
             dest,
-            // The message comes by itself, if it does.
+            // Only simulate the delivery: the real message, if any, arrives separately.
             is_rehearsal: true,
             header,
         };
@@ -123,7 +123,7 @@ pub(crate) fn asked(front: &Arc<Front>, source: Source, run: &Run<'_>) {
     }
 }
 
-/// Number and name of the way to another node, as monitoring shows them.
+/// The ID and name of the route to another node, as shown by monitoring.
 fn route(front: &Front, node: u64) -> (u64, String) {
     let node = node.to_string();
     let routes = front.cluster_snapshot().map(|cluster| cluster.routes);

@@ -1,10 +1,11 @@
-//! Where a message goes, for those who ask (`nats trace`). A message with the header `Nats-Trace-Dest` has each node that it
-//! comes to publish there what became of it; with `Nats-Trace-Only` it goes nowhere, and only that is told.
+//! Message tracing (`nats trace`). Each node that a message with the header `Nats-Trace-Dest` reaches publishes a report to that
+//! subject. With `Nats-Trace-Only`, the reports are published but the message is not delivered.
 //!
-//! Deliberate deviations:
-//! - A stream tells that it captures the message, not whether it refuses it, nor that nobody is interested.
-//! - Where a message is delivered, another node tells of a member of a queue group that may get it: it picks one anew.
-//! - What is stored keeps its `Nats-Trace-Dest`: only what clients publish is traced.
+//! Deliberate differences from nats-server:
+//! - A report shows that a stream captures the message, but not whether the stream refuses it or lacks interest.
+//! - A remote node selects a queue group member separately for its report, so it may name a different member than the one that
+//!   receives the message.
+//! - Stored messages keep their `Nats-Trace-Dest` header. Only clients' publishes are traced.
 
 mod event;
 mod hop;
@@ -25,7 +26,7 @@ use request::Request;
 pub(crate) use hop::asked;
 pub(crate) use request::is_wanted;
 
-/// Publishes a message whose way somebody wants to know. False: it is one like all others.
+/// Publishes a message with tracing. Returns false if it is not traced, and the caller must publish it normally.
 #[cold]
 pub(crate) fn publish(
     connection: &Connection,
@@ -36,7 +37,7 @@ pub(crate) fn publish(
     let Some(request) = Request::read(&message.body[..message.header_len]) else {
         return false;
     };
-    // What was to go nowhere goes nowhere, also where nothing can be told of it.
+    // A trace-only message is never delivered, even if it cannot be traced.
     let is_done = request.is_rehearsal;
     if let Some(problem) = request.problem() {
         tracing::error!("{} - {problem}", connection.label(conn));

@@ -1,4 +1,4 @@
-//! What the headers of a message ask for.
+//! Parses the trace headers of a message.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,24 +9,24 @@ use memchr::memmem::Finder;
 
 const DEST: &str = "Nats-Trace-Dest";
 const ONLY: &str = "Nats-Trace-Only";
-/// Said by servers of long ago.
+/// Set by old nats-server versions. Disables tracing.
 const ORIGIN_ACCOUNT: &str = "Nats-Trace-Origin-Account";
 const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
-/// A destination that says: not this one.
+/// Destination value that turns tracing off for a message.
 const DISABLED: &str = "trace disabled";
 
-/// A message's way is to be told.
+/// A request to trace a message.
 #[derive(Debug)]
 pub(super) struct Request {
-    /// The subject that reports go to.
+    /// The subject that reports are published to.
     pub(super) dest: String,
-    /// Nobody is to get the message.
+    /// Whether the message is only traced and not delivered.
     pub(super) is_rehearsal: bool,
-    /// All headers with a value, as reports show them.
+    /// All headers with non-empty values, for inclusion in reports.
     pub(super) header: BTreeMap<String, Vec<String>>,
 }
 
-/// The headers may ask for it: quick, for each message that has some.
+/// Cheap check, run on every message with headers, of whether it may request tracing.
 #[inline]
 pub(crate) fn is_wanted(block: &[u8]) -> bool {
     static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(DEST));
@@ -34,7 +34,7 @@ pub(crate) fn is_wanted(block: &[u8]) -> bool {
 }
 
 impl Request {
-    /// `None`: the headers ask for nothing.
+    /// Returns `None` if the headers do not request tracing.
     pub(super) fn read(block: &[u8]) -> Option<Self> {
         if !block.starts_with(FIRST_LINE) {
             return None;
@@ -60,7 +60,7 @@ impl Request {
         })
     }
 
-    /// Why nothing can be told.
+    /// The reason that the message cannot be traced, if any.
     pub(super) fn problem(&self) -> Option<String> {
         if let Some(values) = self.header.get(ORIGIN_ACCOUNT) {
             let value = values.first().map_or("", String::as_str);

@@ -10,7 +10,7 @@ use super::format::is_default;
 use super::snapshot::{AccountSnapshot, ServerSnapshot};
 use super::subsz::SublistStats;
 
-/// The answer of `/accountz`: names, or one account.
+/// The `/accountz` response: all account names, or one account's details.
 #[derive(Clone, Debug, Serialize)]
 pub struct Accountz {
     server_id: String,
@@ -39,7 +39,7 @@ struct AccountInfo {
     sublist_stats: SublistStats,
 }
 
-/// The answer of `/accstatz`.
+/// The `/accstatz` response.
 #[derive(Clone, Debug, Serialize)]
 pub struct AccountStatz {
     server_id: String,
@@ -75,7 +75,7 @@ struct MsgBytes {
     bytes: u64,
 }
 
-/// All names, or one account's details; an unknown name is an error.
+/// Lists all account names, or one account's details. An unknown name is an error.
 pub fn accountz(
     server: &ServerSnapshot,
     now: SystemTime,
@@ -116,7 +116,7 @@ fn detail(account: &AccountSnapshot) -> AccountInfo {
     }
 }
 
-/// Traffic of the accounts that have connections, or of all.
+/// Reports the traffic of accounts with connections, or of all accounts if `unused`.
 #[must_use]
 pub fn accstatz(
     server_id: &str,

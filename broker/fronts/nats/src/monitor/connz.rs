@@ -12,7 +12,7 @@ use super::format::{is_default, rtt, uptime};
 use super::snapshot::{ClientKind, ConnSnapshot, PeerCertificate, SubSnapshot};
 use super::subsz::SubDetail;
 
-/// The answer.
+/// The `/connz` response.
 #[derive(Clone, Debug, Serialize)]
 pub struct Connz {
     server_id: String,
@@ -88,7 +88,7 @@ struct PeerCertInfo {
     cert_sha256: String,
 }
 
-/// Picks, orders and pages `connections`.
+/// Filters, sorts and paginates `connections`.
 #[must_use]
 pub fn connz(
     server_id: &str,
@@ -115,7 +115,7 @@ pub fn connz(
     }
 }
 
-/// What counts for `total`: state and account.
+/// Whether a connection counts towards `total`, which only the state and account filters affect.
 fn belongs(connection: &ConnSnapshot, options: &ConnzOptions) -> bool {
     let state = match options.state {
         ConnState::Open => connection.end.is_none(),
@@ -185,8 +185,8 @@ fn describe(connection: ConnSnapshot, now: SystemTime, options: &ConnzOptions) -
             tls_first: tls.first,
         }),
         authorized_user: connection.authorized_user.filter(|_| auth),
-        // The account's name stands under two keys, and the global account only under the second, once it is
-        // closed under none.
+        // As in nats-server, the account name appears as both `account` and `name_tag`. The global account appears only as
+        // `name_tag`, and only for open connections.
         name_tag: account.clone().filter(|name| !closed || name != GLOBAL_ACCOUNT),
         account: account.filter(|name| name != GLOBAL_ACCOUNT),
         subscriptions_list,
@@ -197,7 +197,7 @@ fn describe(connection: ConnSnapshot, now: SystemTime, options: &ConnzOptions) -
 
 fn subscriptions(connection: &ConnSnapshot, shown: Subscriptions) -> (Vec<String>, Vec<SubDetail>) {
     let detail = |subscription: &SubSnapshot| match connection.end {
-        // Only the record of a closed connection names the account with each subscription.
+        // nats-server names each subscription's account only for closed connections.
         Some(_) => SubDetail::with_account(subscription),
         None => SubDetail::new(subscription),
     };

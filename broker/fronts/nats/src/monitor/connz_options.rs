@@ -7,14 +7,14 @@ use mainstem_monitoring::Query;
 use super::snapshot::ConnSnapshot;
 use super::{BadRequest, ConnectionsWanted};
 
-/// Entries of one page unless the query says otherwise.
+/// Default page size.
 pub(crate) const DEFAULT_LIMIT: usize = 1024;
 
-/// Which connections to show, how, and in which order.
+/// Filters, sort order and level of detail of a `/connz` request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnzOptions {
     pub sort: Sort,
-    /// Show user and account.
+    /// Includes the user and account.
     pub auth: bool,
     pub subscriptions: Subscriptions,
     pub offset: usize,
@@ -25,11 +25,11 @@ pub struct ConnzOptions {
     pub state: ConnState,
     pub user: Option<String>,
     pub account: Option<String>,
-    /// Only connections with a subscription that some subject of this filter reaches.
+    /// Only connections with a subscription that overlaps this filter.
     pub filter_subject: Option<String>,
 }
 
-/// How much of the subscriptions to show.
+/// Level of detail for subscriptions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Subscriptions {
     #[default]
@@ -47,13 +47,13 @@ pub enum ConnState {
     Any,
 }
 
-/// The order of the connections.
+/// Sort order of the connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sort {
-    /// Growing; also the order of their starts.
+    /// Ascending, which is also the order of their start times.
     #[default]
     Cid,
-    /// From here on falling.
+    /// This and the following variants, up to `Rtt`, sort in descending order.
     Subs,
     Pending,
     MsgsTo,
@@ -64,7 +64,7 @@ pub enum Sort {
     Idle,
     Stop,
     Rtt,
-    /// Growing.
+    /// This and `Reason` sort in ascending order.
     Uptime,
     Reason,
 }
@@ -98,7 +98,7 @@ impl ConnzOptions {
         Ok(options)
     }
 
-    /// What a source has to gather for these options.
+    /// The connections that a source must collect for these options.
     #[must_use]
     pub fn wanted(&self) -> ConnectionsWanted {
         ConnectionsWanted {
@@ -110,7 +110,7 @@ impl ConnzOptions {
     }
 }
 
-/// `offset` and `limit`; what is not above zero has the default.
+/// Parses `offset` and `limit`. Values below 1 select the default.
 pub(crate) fn page(query: &Query) -> Result<(usize, usize), BadRequest> {
     let offset = usize::try_from(query.int("offset")?).unwrap_or(0);
     let limit = usize::try_from(query.int("limit")?)
@@ -178,7 +178,7 @@ impl Sort {
         Ok(sort)
     }
 
-    /// Orders `connections`; equal ones by their id.
+    /// Sorts `connections`, breaking ties by connection ID.
     pub(crate) fn apply(self, connections: &mut [ConnSnapshot], now: std::time::SystemTime) {
         connections.sort_by_key(|connection| connection.cid);
         let ended = |connection: &ConnSnapshot| connection.end.as_ref().map(|end| end.at);

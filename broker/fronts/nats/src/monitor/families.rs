@@ -1,4 +1,4 @@
-//! The same figures as metrics.
+//! Prometheus metrics built from the monitoring snapshots.
 
 use mainstem_monitoring::metrics::{Family, Value};
 
@@ -136,8 +136,8 @@ fn of_accounts(accounts: &[AccountSnapshot]) -> Vec<Family> {
     ]
 }
 
-/// What another node is called: its name, which it has not said before it was reached. Where another one that is there has the
-/// same, its number stands behind it: a series that comes twice spoils the whole scrape.
+/// The `peer` label of a route: the node's name, or its ID if it has never connected. A name shared with another node gets the
+/// ID appended, because a duplicate series fails the whole scrape. A connected node ignores disconnected nodes with its name.
 fn label(route: &RouteSnapshot, cluster: &ClusterSnapshot) -> String {
     let (name, id) = (&route.remote_name, &route.remote_id);
     let is_namesake = |other: &RouteSnapshot| other.remote_name == *name && other.remote_id != *id;
@@ -153,7 +153,7 @@ fn label(route: &RouteSnapshot, cluster: &ClusterSnapshot) -> String {
     }
 }
 
-/// Metrics of the ways to other nodes, of which there are few.
+/// Per-peer metrics. There are few peers, so the cardinality is low.
 fn of_peers(cluster: &ClusterSnapshot) -> Vec<Family> {
     let peers: Vec<String> = cluster.routes.iter().map(|route| label(route, cluster)).collect();
     let family = |family: Family, value: fn(&RouteSnapshot) -> u64| {

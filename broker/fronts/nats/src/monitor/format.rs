@@ -1,4 +1,4 @@
-//! Times, durations and numbers as Go writes them.
+//! Formats times, durations and numbers as Go does.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
-/// A round trip: whole microseconds below a millisecond.
+/// Formats a round-trip time, truncated to microseconds if it is below a millisecond.
 pub(crate) fn rtt(rtt: Option<Duration>) -> String {
     let rtt = rtt.unwrap_or_default();
     let shown = match rtt.as_nanos() {
@@ -17,7 +17,7 @@ pub(crate) fn rtt(rtt: Option<Duration>) -> String {
     duration::format(shown)
 }
 
-/// Whole seconds with all larger units, from the largest that is not zero: `1y2d3h4m5s`, `3h0m1s`, `0s`.
+/// Formats elapsed time in whole seconds, starting at the largest non-zero unit: `1y2d3h4m5s`, `3h0m1s`, `0s`.
 pub(crate) fn uptime(from: SystemTime, to: SystemTime) -> String {
     let seconds = to.duration_since(from).unwrap_or_default().as_secs();
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / SECONDS_PER_DAY);
@@ -39,12 +39,12 @@ pub(crate) fn uptime(from: SystemTime, to: SystemTime) -> String {
         .collect()
 }
 
-/// Nanoseconds, which is how Go writes a duration into JSON.
+/// Converts to nanoseconds, Go's JSON representation of a duration.
 pub(crate) fn nanos(milliseconds: u64) -> u64 {
     milliseconds.saturating_mul(1_000_000)
 }
 
-/// A number that is written without a point when it is whole.
+/// A float that serializes without a decimal point if it is an integer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Number(pub(crate) f64);
 
@@ -53,7 +53,7 @@ impl Number {
         Self(milliseconds as f64 / 1000.0)
     }
 
-    /// 0 when there is nothing to divide by.
+    /// Returns 0 if `total` is not positive.
     pub(crate) fn ratio(part: f64, whole: f64) -> Self {
         Self(if whole > 0.0 { part / whole } else { 0.0 })
     }
@@ -61,7 +61,7 @@ impl Number {
 
 impl Serialize for Number {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Beyond 2^53 a float has no place for a fraction.
+        // Floats represent integers exactly only up to 2^53.
         if self.0.fract() == 0.0 && self.0.abs() < 9_007_199_254_740_992.0 {
             serializer.serialize_i64(self.0 as i64)
         } else {

@@ -1,13 +1,14 @@
-//! Monitoring in nats-server's shapes: `/varz`, `/connz`, `/routez`, `/subsz`, `/accountz` and `/accstatz` with the field
-//! names, the order and the omissions of nats-server 2.14.5, which natscli, dashboards and client suites read.
+//! nats-server's monitoring endpoints: `/varz`, `/connz`, `/routez`, `/subsz`, `/accountz` and `/accstatz`. Field names, order
+//! and omissions match nats-server 2.14.5, since natscli, dashboards and client test suites depend on them.
 //!
-//! Everything is a pure function from the plain data of [`snapshot`] to a struct that serializes to the answer.
-//! [`register`] puts them behind their paths; a [`MonitorSource`] gathers the snapshots.
+//! Each endpoint is a pure function from the plain data in [`snapshot`] to a serializable response. [`register`] adds the
+//! routes, and a [`MonitorSource`] collects the snapshots.
 //!
-//! Deviations: a query for an unknown account answers with the server's id and an empty list, not with neither;
-//! closed connections of the global account are found by `acc=$G`; `/connz` takes `filter_subject`, which
-//! nats-server only takes through its system account. A route is the link to another node, of which there is one; its
-//! `remote_id` is the node's number, and its subscriptions are counted and not listed.
+//! Differences from nats-server:
+//! - A query for an unknown account returns the server's ID and an empty list. nats-server omits both.
+//! - `acc=$G` finds closed connections of the global account.
+//! - `/connz` accepts `filter_subject`, which nats-server accepts only through its system account.
+//! - There is one route per peer. Its `remote_id` is the node ID, and its subscriptions are counted but not listed.
 
 mod accountz;
 mod connz;
@@ -37,33 +38,32 @@ pub use varz::{Varz, varz};
 
 use snapshot::{AccountSnapshot, ConnSnapshot, ServerSnapshot, SubSnapshot};
 
-/// Gathers what monitoring shows, at the time it is asked for.
+/// Collects monitoring snapshots on demand.
 pub trait MonitorSource: Send + Sync {
-    /// The server: configuration, counters, resources.
+    /// The server's configuration, counters and resource usage.
     fn server(&self) -> BoxFuture<'_, ServerSnapshot>;
 
-    /// Connections, at least those `wanted` asks for; what is more is left out later.
+    /// Returns at least the connections that `filter` selects. The caller filters out any others.
     fn connections(&self, wanted: ConnectionsWanted) -> BoxFuture<'_, Vec<ConnSnapshot>>;
 
     /// Subscriptions of one account, or of all.
     fn subscriptions(&self, account: Option<String>) -> BoxFuture<'_, Vec<SubSnapshot>>;
 
-    /// All accounts.
     fn accounts(&self) -> BoxFuture<'_, Vec<AccountSnapshot>>;
 }
 
-/// Which connections are needed, so that a source can spare itself the others.
+/// Selects the connections that a query needs, so that a source can skip the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionsWanted {
     pub open: bool,
     pub closed: bool,
-    /// With their subscriptions.
+    /// Whether to include their subscriptions.
     pub subscriptions: bool,
-    /// Of this account only.
+    /// Restricts the result to one account.
     pub account: Option<String>,
 }
 
-/// A query that makes no sense: 400 with one sentence.
+/// An invalid query, answered with status 400 and this message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadRequest(pub String);
@@ -80,7 +80,7 @@ impl From<BadRequest> for Reply {
     }
 }
 
-/// Serves the endpoints, the metrics and the checks of the query of `/healthz`.
+/// Registers the endpoints, the metrics and the validation of the `/healthz` query.
 pub fn register(registry: &mut Registry, source: &Arc<dyn MonitorSource>) {
     let counts = registry.request_counts();
     registry.route(
@@ -171,7 +171,7 @@ impl MetricSource for Metrics {
     }
 }
 
-/// What nats-server checks of the query before it looks at anything.
+/// Validates the `/healthz` query, as nats-server does before any health check.
 fn health_query() -> HealthCheck {
     Arc::new(|request: Request| Box::pin(async move { check_health_query(&request) }))
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::format::{rtt, uptime};
 use super::snapshot::{RouteSnapshot, ServerSnapshot};
 
-/// The answer.
+/// The `/routez` response.
 #[derive(Clone, Debug, Serialize)]
 pub struct Routez {
     server_id: String,
@@ -61,7 +61,7 @@ fn describe(route: &RouteSnapshot, server: &ServerSnapshot) -> RouteInfo {
         rid: route.rid,
         remote_id: route.remote_id.clone(),
         remote_name: route.remote_name.clone(),
-        // Each node connects to each.
+        // Every node dials every other node.
         did_solicit: true,
         is_configured: route.is_configured,
         ip: route.ip.clone(),

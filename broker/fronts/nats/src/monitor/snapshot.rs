@@ -1,42 +1,42 @@
-//! Plain data that monitoring is made from. Whoever owns the things fills it; nothing here refers to them.
+//! Plain-data snapshots from which the monitoring responses are built. They hold no references to live state.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use crate::config::NatsConfig;
 
-/// A server at one moment.
+/// The state of a server at one point in time.
 #[derive(Clone, Debug)]
 pub struct ServerSnapshot {
     pub server_id: String,
     pub server_name: String,
-    /// Version that INFO shows (2.14.x).
+    /// The nats-server version reported in INFO (2.14.x).
     pub version: String,
     pub git_commit: Option<String>,
-    /// What the binary was built with; INFO's `go`.
+    /// The build toolchain, reported as `go` in INFO.
     pub toolchain: String,
-    /// Host and port that INFO shows.
+    /// Host and port reported in INFO.
     pub host: String,
     pub port: u16,
     pub ip: Option<String>,
     pub auth_required: bool,
     pub connect_urls: Vec<String>,
     pub ws_connect_urls: Vec<String>,
-    /// The configuration in force.
+    /// The current configuration.
     pub nats: NatsConfig,
-    /// Bytes that may wait to be written to one connection.
+    /// Limit on a connection's unwritten output.
     pub max_pending_bytes: usize,
     pub monitoring: MonitoringAddress,
     pub start: SystemTime,
     pub now: SystemTime,
     pub usage: ResourceUsage,
     pub connections: usize,
-    /// Connections ever accepted.
+    /// Connections accepted since startup.
     pub total_connections: u64,
     pub traffic: Traffic,
     pub slow_consumers: u64,
     pub stale_connections: u64,
-    /// Times that a publisher was held back for a slow subscriber.
+    /// Number of times that a slow subscriber stalled a publisher.
     pub stalled_clients: u64,
     pub subscriptions: usize,
     pub config_load_time: SystemTime,
@@ -45,33 +45,33 @@ pub struct ServerSnapshot {
     pub tags: Vec<String>,
     pub metadata: BTreeMap<String, String>,
     pub system_account: Option<String>,
-    /// End of the validity of the client listener's certificate.
+    /// Expiry of the client listener's certificate.
     pub tls_cert_not_after: Option<SystemTime>,
-    /// JetStream, where it is served.
+    /// `None` if JetStream is disabled.
     pub jetstream: Option<front_jetstream::JetStreamVarz>,
-    /// `None`: the node is alone.
+    /// `None` on a standalone node.
     pub cluster: Option<ClusterSnapshot>,
 }
 
-/// The other nodes, as this one sees them.
+/// This node's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterSnapshot {
     pub name: String,
-    /// Where other nodes reach this one.
+    /// The address at which peers reach this node.
     pub host: String,
     pub port: u16,
-    /// `host:port` of the nodes that the configuration names.
+    /// `host:port` of the configured peers.
     pub urls: Vec<String>,
     pub routes: Vec<RouteSnapshot>,
 }
 
 impl ClusterSnapshot {
-    /// Those that can be reached.
+    /// The routes that are up.
     pub fn connected(&self) -> impl Iterator<Item = &RouteSnapshot> {
         self.routes.iter().filter(|route| route.is_up)
     }
 
-    /// Messages from and to all other nodes.
+    /// Total traffic to and from all peers.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         self.routes.iter().fold(Traffic::default(), |all, route| Traffic {
@@ -83,31 +83,31 @@ impl ClusterSnapshot {
     }
 }
 
-/// The way to another node.
+/// The link to one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteSnapshot {
     pub rid: u64,
     pub remote_id: String,
     pub remote_name: String,
-    /// The configuration names its address.
+    /// Whether its address is in the configuration.
     pub is_configured: bool,
     pub ip: String,
     pub port: u16,
-    /// Messages for it are sent.
+    /// Whether the link is established and carries messages.
     pub is_up: bool,
     pub start: Option<SystemTime>,
     pub last_activity: Option<SystemTime>,
     pub rtt: Option<Duration>,
     pub pending_bytes: u64,
-    /// `in` is what came from it.
+    /// `in` counts messages received from the peer.
     pub traffic: Traffic,
-    /// Messages for it that were dropped.
+    /// Number of dropped messages that were destined for the peer.
     pub dropped: u64,
-    /// Filters and queue groups that it has subscriptions to.
+    /// Number of filters and queue groups that the peer subscribes to.
     pub subscriptions: u64,
 }
 
-/// Where monitoring itself listens.
+/// The address of the monitoring listener.
 #[derive(Clone, Debug, Default)]
 pub struct MonitoringAddress {
     pub host: String,
@@ -116,7 +116,7 @@ pub struct MonitoringAddress {
     pub base_path: String,
 }
 
-/// What the process uses of the machine.
+/// The process's memory and CPU usage.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ResourceUsage {
     pub resident_bytes: u64,
@@ -127,7 +127,7 @@ pub struct ResourceUsage {
     pub workers: usize,
 }
 
-/// Messages and their bytes (headers and payload), as clients sent and got them.
+/// Message and byte counts. Bytes include headers and payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// From clients to the server.
@@ -146,35 +146,35 @@ pub struct ConnSnapshot {
     pub ip: String,
     pub port: u16,
     pub start: SystemTime,
-    /// When the last command or message passed.
+    /// Time of the last command or message.
     pub last_activity: SystemTime,
-    /// Set once it is closed.
+    /// `None` while the connection is open.
     pub end: Option<End>,
-    /// Round trip of the last PING; `None`: not measured yet.
+    /// Round-trip time of the last PING, or `None` if not measured yet.
     pub rtt: Option<Duration>,
     /// Bytes waiting to be written.
     pub pending_bytes: usize,
     pub traffic: Traffic,
-    /// Times that its publishes were held back.
+    /// Number of times that its publishes were stalled.
     pub stalls: u64,
-    /// How many subscriptions it has (had, when it is closed).
+    /// Number of subscriptions, now or at the time of closing.
     pub subscription_count: usize,
-    /// Those subscriptions, when they were asked for.
+    /// Filled in only if the query needs them.
     pub subscriptions: Vec<SubSnapshot>,
-    /// Of CONNECT; empty when it did not say.
+    /// `name`, `lang` and `version` come from CONNECT, and are empty if it omitted them.
     pub name: String,
     pub lang: String,
     pub version: String,
     pub tls: Option<TlsSnapshot>,
-    /// Nkey or user name that CONNECT named, `[REDACTED]` for a token. Kept also when it was refused.
+    /// The NKey or user name from CONNECT, or `[REDACTED]` for a token. Set even if authentication failed.
     pub authorized_user: Option<String>,
-    /// `None` when it never got into one.
+    /// `None` if the connection never joined an account.
     pub account: Option<String>,
     /// Client id of an MQTT connection.
     pub mqtt_client: Option<String>,
 }
 
-/// How a client talks to the server.
+/// The client's protocol and transport.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientKind {
     #[default]
@@ -183,27 +183,27 @@ pub enum ClientKind {
     Mqtt,
 }
 
-/// How a connection ended.
+/// The time and reason of a connection's close.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct End {
     pub at: SystemTime,
-    /// nats-server's name of it: `Client Closed`, `Slow Consumer (Pending Bytes)`, `Authentication Failure` ...
+    /// nats-server's name for the reason, such as `Client Closed` or `Slow Consumer (Pending Bytes)`.
     pub reason: &'static str,
 }
 
-/// TLS of a connection.
+/// A connection's TLS parameters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSnapshot {
     /// `1.2` or `1.3`.
     pub version: String,
-    /// IANA's name.
+    /// The IANA name.
     pub cipher_suite: String,
-    /// It began before INFO.
+    /// Whether the handshake preceded INFO.
     pub first: bool,
     pub peer_certificates: Vec<PeerCertificate>,
 }
 
-/// A certificate that a client showed.
+/// A certificate presented by a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCertificate {
     /// Distinguished name.
@@ -213,48 +213,46 @@ pub struct PeerCertificate {
     pub cert_sha256: String,
 }
 
-/// A subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SubSnapshot {
     pub account: String,
     pub subject: String,
     pub queue: Option<String>,
     pub sid: String,
-    /// Messages delivered.
+    /// Number of messages delivered.
     pub messages: u64,
-    /// Messages after which it ends (UNSUB); `None`: no limit.
+    /// The auto-unsubscribe limit set by UNSUB, if any.
     pub max: Option<u64>,
     pub cid: u64,
 }
 
-/// An account.
 #[derive(Clone, Debug)]
 pub struct AccountSnapshot {
     pub name: String,
-    /// When it was made or last changed.
+    /// Time of creation or last change.
     pub updated: SystemTime,
     pub is_system: bool,
     pub jetstream: bool,
     pub connections: usize,
-    /// Of its clients: `in` is what they published.
+    /// Traffic of its clients. `in` counts their publishes.
     pub traffic: Traffic,
     pub slow_consumers: u64,
     pub interest: InterestSnapshot,
 }
 
-/// The subscriptions of an account and how publishes found them.
+/// An account's subscription and route cache statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct InterestSnapshot {
     pub subscriptions: usize,
-    /// Subjects whose result is remembered.
+    /// Number of subjects in the route cache.
     pub cached: usize,
-    /// Subscriptions ever added and removed.
+    /// Subscriptions added and removed since startup.
     pub inserts: u64,
     pub removes: u64,
-    /// Publishes looked up, and those answered from the cache.
+    /// Route lookups, and how many of them hit the cache.
     pub matches: u64,
     pub cache_hits: u64,
-    /// Most subscriptions behind one remembered subject, and their sum over all.
+    /// The largest number of subscriptions matching one cached subject, and the sum over all cached subjects.
     pub max_fanout: usize,
     pub total_fanout: usize,
 }

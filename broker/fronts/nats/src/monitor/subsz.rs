@@ -1,4 +1,4 @@
-//! `/subsz`: subscriptions and how publishes find them.
+//! `/subsz`: subscriptions and matching statistics.
 
 use std::time::SystemTime;
 
@@ -12,7 +12,7 @@ use super::connz_options::page;
 use super::format::Number;
 use super::snapshot::{AccountSnapshot, InterestSnapshot, SubSnapshot};
 
-/// The query.
+/// Query parameters of `/subsz`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SubszOptions {
     /// List subscriptions.
@@ -20,11 +20,11 @@ pub struct SubszOptions {
     pub offset: usize,
     pub limit: usize,
     pub account: Option<String>,
-    /// Only subscriptions that a message on this subject reaches.
+    /// Only subscriptions that match this subject.
     pub test: Option<String>,
 }
 
-/// The answer.
+/// The `/subsz` response.
 #[derive(Clone, Debug, Serialize)]
 pub struct Subsz {
     server_id: String,
@@ -38,7 +38,7 @@ pub struct Subsz {
     subscriptions_list: Vec<SubDetail>,
 }
 
-/// Figures of the subscriptions of one account, or of several.
+/// Subscription statistics of one or more accounts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct SublistStats {
     num_subscriptions: usize,
@@ -88,7 +88,7 @@ impl SubszOptions {
     }
 }
 
-/// Sums up the accounts the query asks for, and pages `subscriptions`, when they are wanted.
+/// Sums the statistics of the selected accounts, and paginates `subscriptions` if given.
 #[must_use]
 pub fn subsz(
     server_id: &str,

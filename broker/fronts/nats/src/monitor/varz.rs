@@ -10,10 +10,10 @@ use serde::Serialize;
 use super::format::{Number, is_default, nanos, uptime};
 use super::snapshot::{ClusterSnapshot, ServerSnapshot};
 
-/// Time for a TLS handshake when there is no TLS to configure it.
+/// The TLS handshake timeout to report if TLS is not configured.
 const DEFAULT_TLS_TIMEOUT_MS: u64 = 2_000;
 
-/// The answer.
+/// The `/varz` response.
 #[derive(Clone, Debug, Serialize)]
 pub struct Varz {
     server_id: String,
@@ -98,11 +98,11 @@ pub struct Varz {
     tls_cert_not_after: Option<String>,
 }
 
-/// A part that this broker does not have; nats-server shows its absence by an empty object.
+/// A feature that this broker lacks. Serializes as an empty object, like a disabled feature in nats-server.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct NotBuilt {}
 
-/// Empty where the node is alone.
+/// The `cluster` section. Empty on a standalone node.
 #[derive(Clone, Debug, Default, Serialize)]
 struct ClusterVarz {
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -160,7 +160,7 @@ struct ByKind {
     leafs: u64,
 }
 
-/// Nothing where it is not served.
+/// The `jetstream` section. Empty if JetStream is disabled.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 enum JetStream {
@@ -168,7 +168,7 @@ enum JetStream {
     Off {},
 }
 
-/// Waits for the disk: core NATS has none.
+/// Disk wait statistics, always zero because core NATS does no disk I/O.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct DiskWaits {
     waiters: u64,
@@ -177,7 +177,7 @@ struct DiskWaits {
     max_wait_time: u64,
 }
 
-/// Describes `server`; `requests` says how often each monitoring endpoint was asked for.
+/// Builds the `/varz` response. `requests` holds the request count of each monitoring endpoint.
 #[must_use]
 pub fn varz(server: &ServerSnapshot, requests: &BTreeMap<&'static str, u64>) -> Varz {
     let nats = &server.nats;

@@ -1,4 +1,4 @@
-//! CONNECT: options, authentication, and the account that follows from it.
+//! CONNECT: client options, authentication and account selection.
 
 use std::rc::Rc;
 
@@ -14,10 +14,9 @@ use crate::handshake;
 use crate::ops;
 use crate::quote::quote;
 
-/// Highest protocol of CONNECT (1: the client takes asynchronous INFO).
+/// Highest supported `protocol` in CONNECT. 1 means that the client accepts asynchronous INFO.
 const MAX_PROTOCOL: i64 = 1;
 
-/// CONNECT.
 pub(crate) fn connect(connection: &Connection, conn: &Rc<Conn>, json: &[u8]) -> Result<(), CloseReason> {
     let was_connected = {
         let mut session = connection.session.borrow_mut();
@@ -51,7 +50,7 @@ pub(crate) fn connect(connection: &Connection, conn: &Rc<Conn>, json: &[u8]) -> 
     authenticate(connection, conn)
 }
 
-/// A WebSocket's cookies stand in for what CONNECT left out, where the listener names them.
+/// Fills in credentials that CONNECT omitted from the WebSocket cookies that the listener is configured to read.
 fn fill_from_cookies(
     session: &mut crate::session::Session,
     ws: &mainstem_net::upgrade::WsInfo,
@@ -112,7 +111,8 @@ impl From<AuthError> for CloseReason {
     }
 }
 
-/// The first bytes are not CONNECT although something has to be shown: they may be the `no_auth_user`'s.
+/// Handles a first command other than CONNECT when authentication is required. The client may still qualify as the
+/// `no_auth_user`.
 pub(crate) fn without_credentials(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
     let Login::Done(Ok(principal)) = login(connection, conn) else {
         return Err(CloseReason::AuthenticationViolation);
@@ -121,7 +121,7 @@ pub(crate) fn without_credentials(connection: &Connection, conn: &Rc<Conn>) -> R
     enter(connection, conn, principal)
 }
 
-/// The client is who it says.
+/// Completes CONNECT after successful authentication, validating the remaining options.
 pub(crate) fn accepted(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -149,7 +149,7 @@ pub(crate) fn accepted(
     Ok(())
 }
 
-/// A connection that has to show nothing starts in the global account.
+/// Puts a connection into the global account when no authentication is required.
 pub(crate) fn enter_global(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
     let principal = connection.local.front.access.implicit(&Credentials::default());
     enter(
@@ -170,7 +170,7 @@ fn enter(connection: &Connection, conn: &Rc<Conn>, identity: Principal) -> Resul
     Ok(())
 }
 
-/// The end of a client that is not who it says.
+/// Logs an authentication failure and returns its close reason.
 pub(crate) fn violation(connection: &Connection, conn: &Conn) -> CloseReason {
     let label = connection.label(conn);
     let user = connection.session.borrow().shown_user();
@@ -182,7 +182,8 @@ pub(crate) fn violation(connection: &Connection, conn: &Conn) -> CloseReason {
 }
 
 impl crate::session::Session {
-    /// What log lines say of a client that is let in, as nats-server's: its library and name, and its account and user.
+    /// The suffix that identifies an authenticated client in log lines, as in nats-server: its library and name, and its account
+    /// and user.
     pub fn label(&self) -> String {
         let identity = self
             .identity
@@ -217,7 +218,7 @@ impl crate::session::Session {
             .collect()
     }
 
-    /// The user as logs and monitoring show it; never a secret.
+    /// The user name for logs and monitoring. Never contains a secret.
     pub fn shown_user(&self) -> Option<String> {
         let options = &self.options;
         let identity = self.identity.as_ref().and_then(|identity| identity.user());

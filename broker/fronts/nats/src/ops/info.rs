@@ -1,4 +1,4 @@
-//! INFO, both ways.
+//! Sends INFO, and validates INFO from clients.
 
 use std::rc::Rc;
 
@@ -33,7 +33,7 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
             info.acc_is_sys = identity.account().name == front.system_account;
         }
     } else {
-        // Whoever needs no credentials is not asked for any.
+        // Do not demand credentials if anonymous clients are accepted.
         info.auth_required &= !front.access.users().invites_guests();
         if session.info_sent {
             info.nonce.clear();
@@ -43,7 +43,7 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
     connection.local.worker.enqueue(conn, |out| info.encode(out));
 }
 
-/// A client may send INFO; it has no effect, but has to be JSON.
+/// Handles INFO from a client. It has no effect, but must be a JSON object.
 pub(crate) fn from_client(json: &[u8]) -> Result<(), CloseReason> {
     match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(json) {
         Ok(_) => Ok(()),

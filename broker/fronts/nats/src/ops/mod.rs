@@ -1,4 +1,4 @@
-//! The commands of the protocol, one file each.
+//! Handlers of the protocol's commands, one file each.
 
 pub(crate) mod connect;
 pub(crate) mod info;

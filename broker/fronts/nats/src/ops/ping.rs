@@ -1,4 +1,4 @@
-//! PING and PONG, both ways, and what time does to a connection.
+//! PING and PONG in both directions, and a connection's timers.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -10,9 +10,9 @@ use crate::connection::Connection;
 use crate::error::CloseReason;
 use crate::ops;
 
-/// The first PING comes soon, so that the round trip is known (nats-server's `firstClientPingInterval`).
+/// The first PING is sent early, to measure the round-trip time (nats-server's `firstClientPingInterval`).
 const FIRST_PING: Duration = Duration::from_secs(2);
-/// After this the round trip is measured again even on a busy connection.
+/// Interval at which the round-trip time is measured again, even on a busy connection.
 const MEASURE_AGAIN: Duration = Duration::from_secs(3600);
 
 /// PING from the client.
@@ -39,7 +39,7 @@ pub(crate) fn pong(connection: &Connection) {
     session.rtt = session.last_ping.map(|sent| sent.elapsed());
 }
 
-/// Sets the time of the first PING, with up to a fifth added so that clients do not march in step.
+/// Schedules the first PING with up to 20% jitter, so that clients are not pinged in lockstep.
 pub(crate) fn schedule_first(connection: &Connection, conn: &Conn) {
     let interval =
         Duration::from_millis(connection.local.front.config.load().ping_interval_ms).min(FIRST_PING);
@@ -53,13 +53,13 @@ fn schedule(connection: &Connection, conn: &Conn, after: Duration) {
     connection.local.timers.schedule(at, conn.id());
 }
 
-/// A time that was scheduled for this connection has come; which one is seen by looking.
+/// Handles a timer expiry. Timers carry no type, so this checks each of the connection's deadlines.
 pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     let now = Instant::now();
     let config = connection.local.front.config.load();
     let (awaits_auth, next_ping) = {
         let session = connection.session.borrow();
-        // A password may wait for its check longer than that.
+        // The timeout stops at CONNECT, because password verification may be queued for longer.
         (session.awaits_auth && !session.connected, session.next_ping)
     };
     if awaits_auth && now >= connection.facts.start + Duration::from_millis(config.auth_timeout_ms) {

@@ -1,4 +1,4 @@
-//! PUB and HPUB: what may not be published. (The rest is the hot path, in `session`.)
+//! Permission errors for PUB and HPUB. The publish path itself is in `session`.
 
 use std::rc::Rc;
 
@@ -9,7 +9,7 @@ use crate::connection::Connection;
 use crate::quote::quote;
 use crate::session::send_error;
 
-/// Tells the client that it may not publish to `subject`.
+/// Reports a permissions violation for publishing to `subject`.
 pub(crate) fn forbidden(connection: &Connection, conn: &Rc<Conn>, subject: &[u8]) {
     let quoted = quote(subject);
     send_error(
@@ -23,7 +23,7 @@ pub(crate) fn forbidden(connection: &Connection, conn: &Rc<Conn>, subject: &[u8]
     );
 }
 
-/// Tells the client that it may not use this reply subject.
+/// Reports a permissions violation for using this reply subject.
 pub(crate) fn reply_forbidden(connection: &Connection, conn: &Rc<Conn>, reply: &[u8]) {
     let quoted = quote(reply);
     send_error(

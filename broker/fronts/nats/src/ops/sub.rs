@@ -10,10 +10,9 @@ use crate::connection::Connection;
 use crate::quote::quote;
 use crate::session::send_error;
 
-/// Queue name that only servers use.
+/// Queue group name reserved for servers.
 const SYSTEM_QUEUE: &[u8] = b"_sys_";
 
-/// SUB.
 pub(crate) fn subscribe(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -82,7 +81,7 @@ fn forbidden(connection: &Connection, conn: &Rc<Conn>, filter: &[u8], queue: Opt
     send_error(connection, conn, &text);
 }
 
-/// Tells the client which of its subscriptions a reload ended.
+/// Notifies the client that a reload removed one of its subscriptions.
 fn revoked(connection: &Connection, conn: &Rc<Conn>, subscription: &Subscription) {
     let (filter, sid) = (quote(subscription.filter()), quote(subscription.id()));
     let removed = match subscription.queue().map(quote) {
@@ -95,7 +94,7 @@ fn revoked(connection: &Connection, conn: &Rc<Conn>, subscription: &Subscription
     send_error(connection, conn, &text);
 }
 
-/// New permissions for a connection that stays: subscriptions that they forbid end, each with an error.
+/// Applies reloaded permissions to a connection. Each subscription that they forbid is removed, with an error to the client.
 pub(crate) fn apply_permissions(connection: &Connection, conn: &Rc<Conn>, identity: &Principal) {
     connection.local.worker.set_principal(conn, identity);
     for subscription in conn.all_subscriptions() {

@@ -7,7 +7,7 @@ use wire_nats::encode;
 
 use crate::connection::Connection;
 
-/// UNSUB: ends the subscription now, or once `max` messages were delivered in all. An unknown id is no error.
+/// Ends a subscription now, or after `max` deliveries in total. An unknown ID is ignored.
 pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, sid: &[u8], max: Option<i64>) {
     if let Some(subscription) = conn.subscription(sid) {
         match max.and_then(|max| u64::try_from(max).ok()) {

@@ -1,4 +1,4 @@
-//! What stands around an answer: which server gives it.
+//! The envelope of system responses, which identifies the responding server.
 
 use std::time::SystemTime;
 
@@ -9,10 +9,10 @@ use serde_json::Value;
 use crate::front::Front;
 use crate::monitor::is_default;
 
-/// It has JetStream.
+/// Capability flag: JetStream is enabled.
 const JETSTREAM: u64 = 1;
 
-/// A server, as its answers say it.
+/// The `server` object of a system response.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ServerInfo {
     pub(super) name: String,
@@ -26,7 +26,7 @@ pub(crate) struct ServerInfo {
     pub(super) jetstream: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) flags: u64,
-    /// Of the answer, and when it was given.
+    /// Sequence number and time of the response.
     pub(crate) seq: u64,
     pub(super) time: String,
 }
@@ -62,7 +62,7 @@ struct Problem<'a> {
     description: &'a str,
 }
 
-/// Health, which has its code inside here.
+/// The `/healthz` body, with the HTTP status added as a field.
 #[derive(Deserialize, Serialize)]
 struct Health {
     status: String,
@@ -91,7 +91,7 @@ impl ServerInfo {
         }
     }
 
-    /// The answer to `IDZ`.
+    /// The response to `IDZ`.
     pub(super) fn identity(&self) -> String {
         json(&Identity {
             name: &self.name,
@@ -104,12 +104,12 @@ impl ServerInfo {
         json(&Statsz { server: self, statsz })
     }
 
-    /// `data` is JSON.
+    /// Wraps `data`, which must be JSON.
     pub(super) fn data(&self, data: &str) -> String {
         format!(r#"{{"server":{},"data":{data}}}"#, json(self))
     }
 
-    /// `body` is what `/healthz` answers over HTTP, with this status.
+    /// Wraps the `body` and `status` of a `/healthz` response.
     pub(super) fn health(&self, status: u16, body: &str) -> String {
         match serde_json::from_str::<Health>(body) {
             Ok(health) => json(&Data {
@@ -131,7 +131,7 @@ impl ServerInfo {
     }
 }
 
-/// Strings, numbers and maps with text keys always serialize.
+/// Serializes a value. Strings, numbers and maps with string keys cannot fail.
 fn json<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }

@@ -1,9 +1,9 @@
-//! Operators' requests through the system account: `$SYS.REQ.SERVER.PING`, which all nodes answer, and
-//! `$SYS.REQ.SERVER.<id>.<kind>` for one of them. `nats server list` and its relatives ask them. What is answered is what
-//! monitoring answers over HTTP, from the same handlers.
+//! Monitoring requests on the system account, as sent by `nats server list` and related commands. All nodes answer
+//! `$SYS.REQ.SERVER.PING`, and one answers `$SYS.REQ.SERVER.<id>.<kind>`. Responses come from the same handlers as HTTP
+//! monitoring.
 //!
-//! Deliberate deviations: what monitoring does not have is not answered, nor is what changes a server (`RELOAD`, `KICK`,
-//! `LDM`); nothing is published by itself (`$SYS.SERVER.*`, `$SYS.ACCOUNT.*`).
+//! Deliberate differences from nats-server: there is no response for endpoints that monitoring lacks, or for requests that
+//! change a server (`RELOAD`, `KICK`, `LDM`). No events are published (`$SYS.SERVER.*`, `$SYS.ACCOUNT.*`).
 
 mod envelope;
 mod options;
@@ -27,25 +27,24 @@ use options::Filter;
 
 const PREFIX: &str = "$SYS.REQ.SERVER.";
 const PING: &str = "PING";
-/// Requests that wait at most; more are not answered.
+/// Requests beyond this many are dropped.
 const WAITING: usize = 256;
-/// Requests that are worked on at once.
 const AT_ONCE: usize = 8;
-/// How long an answer may take.
+/// A request that takes longer gets no response.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What can be asked, by the last token of the subject.
+/// The type of request, selected by the subject's last token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Who the server is.
+    /// The server's name, host and ID.
     Identity,
-    /// What it counts.
+    /// The server's statistics.
     Stats,
-    /// What monitoring answers for a path.
+    /// The response of the monitoring endpoint at this path.
     Monitoring(&'static str),
 }
 
-/// All of them.
+/// The request types by subject token.
 const KINDS: &[(&str, Kind)] = &[
     ("IDZ", Kind::Identity),
     ("STATSZ", Kind::Stats),
@@ -61,7 +60,7 @@ const KINDS: &[(&str, Kind)] = &[
 ];
 
 impl Kind {
-    /// Reads a subject behind [`PREFIX`], which names this server or all.
+    /// Parses a subject without its [`PREFIX`]. The first token is this server's ID or `PING`.
     fn parse(subject: &str) -> Option<Self> {
         match subject.split_once('.') {
             None => Some(Self::Stats),
@@ -73,8 +72,7 @@ impl Kind {
     }
 }
 
-/// Answers the system account's requests from now on, with the endpoints that are registered. Tasks run on the runtime on
-/// which this is called.
+/// Starts serving system account requests with the endpoints registered so far. Spawns tasks on the current runtime.
 pub fn serve(front: &Arc<Front>, source: &Arc<dyn MonitorSource>, registry: &Registry) {
     let account = front.node.accounts.get_or_create(&front.system_account);
     let (queue, waiting) = mpsc::channel(WAITING);
@@ -105,7 +103,7 @@ pub fn serve(front: &Arc<Front>, source: &Arc<dyn MonitorSource>, registry: &Reg
     tokio::spawn(work(desk, waiting));
 }
 
-/// Takes the requests. They come from clients of all nodes.
+/// Queues system requests, which can come from clients of any node.
 struct SystemTap(mpsc::Sender<Asked>);
 
 struct Asked {
@@ -130,7 +128,7 @@ impl Tap for SystemTap {
                 continue;
             }
             let (_, body) = run.bytes(entry.body).split_at(entry.header_len as usize);
-            // Whoever asks too much waits in vain.
+            // If the queue is full, the request gets no response.
             let _ = self.0.try_send(Asked {
                 kind,
                 reply: Bytes::copy_from_slice(reply),
@@ -161,19 +159,19 @@ async fn work(desk: Arc<Desk>, mut waiting: mpsc::Receiver<Asked>) {
     }
 }
 
-/// Who answers.
+/// Answers system requests.
 struct Desk {
     front: Arc<Front>,
     source: Arc<dyn MonitorSource>,
     account: Arc<Account>,
-    /// By path.
+    /// Monitoring handlers by path.
     handlers: Vec<(&'static str, Handler)>,
-    /// Answers so far.
+    /// Sequence number of the last response.
     sequence: AtomicU64,
 }
 
 impl Desk {
-    /// `None`: another server is asked, or none.
+    /// Builds the response, or returns `None` if the request does not apply to this server.
     async fn answer(&self, asked: &Asked) -> Option<String> {
         if asked.kind == Kind::Identity {
             return Some(self.server().identity());

@@ -1,4 +1,4 @@
-//! What a request asks for: JSON, with the names of nats-server's options, as a query over HTTP has others.
+//! Translates the JSON options of a system request into the equivalent HTTP query, whose parameters have different names.
 
 use mainstem_monitoring::Query;
 use serde::Deserialize;
@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::envelope::ServerInfo;
 
-/// Options of one path: what they are called in JSON, and in a query.
+/// An endpoint's options, as pairs of JSON name and query parameter name.
 type Names = &'static [(&'static str, &'static str)];
 
 const CONNZ: Names = &[
@@ -52,13 +52,13 @@ const HEALTHZ: Names = &[
 const ACCOUNTZ: Names = &[("account", "acc")];
 const RAFTZ: Names = &[("account", "acc"), ("group", "group")];
 
-/// The states of connections, by their numbers.
+/// Connection states, indexed by their number in JSON.
 const STATES: [&str; 3] = ["open", "closed", "any"];
 
-/// Reads a body; nothing is an object without fields.
+/// Parses a request body. An empty body counts as `{}`.
 ///
 /// # Errors
-/// Why it is not an object in JSON.
+/// The body is not a JSON object.
 pub(super) fn read(body: &[u8]) -> Result<Map<String, Value>, String> {
     if body.trim_ascii().is_empty() {
         return Ok(Map::new());
@@ -66,7 +66,7 @@ pub(super) fn read(body: &[u8]) -> Result<Map<String, Value>, String> {
     serde_json::from_slice(body).map_err(|problem| problem.to_string())
 }
 
-/// The query that asks the same of a path.
+/// Builds the HTTP query for `path` that is equivalent to `options`.
 pub(super) fn query(path: &str, options: &Map<String, Value>) -> Query {
     let names = match path {
         "/connz" => CONNZ,
@@ -101,21 +101,21 @@ fn is_set(options: &Map<String, Value>, name: &str) -> bool {
     options.get(name) == Some(&Value::Bool(true))
 }
 
-/// Which servers are asked. What is empty lets all pass.
+/// Selects the servers that should respond. Empty fields match every server.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Filter {
     server_name: String,
     cluster: String,
     host: String,
-    /// Names are to be the same, not only parts.
+    /// Whether names must be equal rather than substrings.
     exact_match: bool,
     tags: Vec<String>,
     domain: String,
 }
 
 impl Filter {
-    /// What is not of its type counts as nothing.
+    /// Extracts the filter. If a field has the wrong type, the whole filter is ignored.
     pub(super) fn read(options: &Map<String, Value>) -> Self {
         Self::deserialize(Value::Object(options.clone())).unwrap_or_default()
     }
@@ -128,7 +128,7 @@ impl Filter {
         fits(&self.server_name, &server.name)
             && fits(&self.host, &server.host)
             && fits(&self.cluster, &server.cluster)
-            // Servers have no tags here.
+            // Mainstem reports no server tags, so any tag filter fails.
             && self.tags.is_empty()
             && (self.domain.is_empty() || server.domain.as_deref() == Some(&*self.domain))
     }

@@ -1,4 +1,4 @@
-//! What a server counts, as the system account is told it.
+//! Server statistics for `STATSZ` and `PING` requests on the system account.
 
 use front_jetstream::JetStreamVarz;
 use mainstem_text::time::timestamp;
@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::monitor::snapshot::{AccountSnapshot, ClusterSnapshot, RouteSnapshot, ServerSnapshot};
 use crate::monitor::{Number, is_default};
 
-/// The counts.
+/// The `statsz` object of the response.
 #[derive(Debug, Serialize)]
 pub(super) struct Statsz {
     start: String,
@@ -113,10 +113,10 @@ mod tests {
     use super::*;
     use crate::monitor::tests::recording::recording;
 
-    /// What nats-server 2.14.5 answered to `$SYS.REQ.SERVER.PING`, with two of its routes.
+    /// nats-server 2.14.5's response to `$SYS.REQ.SERVER.PING`, trimmed to two routes.
     const RECORDED: &str = include_str!("statsz.json");
 
-    /// The keys of indented JSON at a depth, in their order.
+    /// The keys at one nesting depth of pretty-printed JSON, in order.
     fn keys(text: &str, depth: usize) -> Vec<&str> {
         let indent = " ".repeat(2 * depth);
         text.lines()

@@ -1,4 +1,4 @@
-//! CONNECT without what nobody may read in a log.
+//! Redacts secrets from CONNECT for logging.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 const REDACTED: &str = "[REDACTED]";
 
-/// The JSON of CONNECT as it may be shown. Where it is no JSON, nobody can say where a secret in it ends: nothing is shown.
+/// Returns CONNECT's JSON with secrets redacted. Invalid JSON is redacted entirely, since its secrets cannot be delimited.
 pub(super) fn without_secrets(json: &[u8]) -> String {
     let Ok(Fields(fields)) = serde_json::from_slice(json) else {
         return REDACTED.to_owned();
@@ -29,7 +29,7 @@ fn is_secret(name: &str) -> bool {
     is_named || name.starts_with("pass") || name.starts_with("auth_token")
 }
 
-/// An object's fields in their order, each as often as it is there.
+/// A JSON object's fields in order, including duplicates.
 struct Fields(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for Fields {

@@ -1,7 +1,7 @@
-//! The protocol in the log, in nats-server's lines: what clients say, and what they are told.
+//! Protocol tracing: logs incoming and outgoing commands in nats-server's format.
 //!
-//! Lines about what goes out are made from the bytes that went to the socket. While nobody wants them, the way of a message
-//! pays for one look at the log's level a read and a write.
+//! Outgoing lines are parsed from the bytes written to the socket. While tracing is off, it costs one log level check per read
+//! and per write.
 
 mod connect;
 mod written;
@@ -18,13 +18,13 @@ use crate::quote::quote;
 
 pub(crate) use written::Written;
 
-/// The log takes these lines.
+/// Whether the log level enables protocol tracing.
 #[inline]
 pub(crate) fn is_on() -> bool {
     tracing::enabled!(tracing::Level::TRACE)
 }
 
-/// Logs a command; `bytes` is all of it, as it came.
+/// Logs an incoming command. `bytes` is its complete wire form.
 #[cold]
 pub(crate) fn incoming(connection: &Connection, conn: &Conn, command: Command<'_>, bytes: &[u8]) {
     let log = |line: &dyn Display| tracing::trace!("{} - <<- {line}", connection.label(conn));
@@ -46,7 +46,7 @@ pub(crate) fn incoming(connection: &Connection, conn: &Conn, command: Command<'_
     }
 }
 
-/// Logs what is whole of what was written: so many bytes of `slices`.
+/// Logs the frames completed by a write of the first `count` bytes of `slices`.
 #[cold]
 pub(crate) fn outgoing(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
     let Some(conn) = connection.conn() else { return };
@@ -68,7 +68,7 @@ pub(crate) fn unsubscribed(connection: &Connection, sid: &[u8]) {
     }
 }
 
-/// The first line behind its verb.
+/// The command's first line without its verb.
 fn argument(bytes: &[u8]) -> String {
     let end = bytes
         .iter()
@@ -81,7 +81,7 @@ fn argument(bytes: &[u8]) -> String {
     text(&line[verb + blanks..])
 }
 
-/// Bytes of a client as they may stand in a log: nothing in them moves a terminal's cursor.
+/// Converts client bytes to text, escaping control characters so that they cannot affect a terminal.
 fn text(bytes: &[u8]) -> String {
     let mut shown = String::with_capacity(bytes.len());
     for letter in String::from_utf8_lossy(bytes).chars() {
@@ -93,7 +93,7 @@ fn text(bytes: &[u8]) -> String {
     shown
 }
 
-/// The line about a payload, as far as the configuration wants it; `None`: there is nothing to show.
+/// Formats a payload line, truncated as configured. Returns `None` if there is nothing to log.
 fn payload(config: &TraceConfig, body: &[u8], header_len: usize) -> Option<String> {
     let shown = match config.headers_only {
         true => body[..header_len].strip_suffix(b"\r\n\r\n")?,

@@ -1,16 +1,16 @@
-//! Frames among the bytes that were written to a socket.
+//! Reassembles frames from the bytes written to a socket, for tracing.
 
 use std::io::IoSlice;
 
 use super::{payload, text};
 use crate::config::TraceConfig;
 
-/// Bytes of one connection that were written, and are no whole frame yet: one message at most, beside what one write took.
+/// Bytes written to one connection that do not form a complete frame yet. Holds at most one message plus one write.
 #[derive(Debug, Default)]
 pub(crate) struct Written(Vec<u8>);
 
 impl Written {
-    /// So many bytes of `slices` were written; gives a line for each frame that is whole now, and for its payload.
+    /// Appends the first `count` bytes of `slices`, and logs each completed frame and its payload.
     pub(crate) fn add(
         &mut self,
         slices: &[IoSlice<'_>],
@@ -34,7 +34,7 @@ impl Written {
     }
 }
 
-/// Logs the first frame; returns its length, or `None` while it is not whole.
+/// Logs the first frame and returns its length, or `None` if it is incomplete.
 fn frame(bytes: &[u8], config: &TraceConfig, log: &mut impl FnMut(&str)) -> Option<usize> {
     let end = bytes.iter().position(|&byte| byte == b'\n')? + 1;
     let line = bytes[..end].trim_ascii_end();
@@ -64,7 +64,7 @@ fn frame(bytes: &[u8], config: &TraceConfig, log: &mut impl FnMut(&str)) -> Opti
             log(&format!("[-ERR {}]", text(error)));
         }
         b"PING" | b"PONG" => log(&format!("[{}]", text(verb))),
-        // INFO; and where the log wanted lines from the middle of a message on, the rest of that.
+        // Skip INFO, and the rest of a message if tracing was enabled in the middle of it.
         _ => {}
     }
     Some(end)
@@ -94,7 +94,7 @@ mod tests {
             let mut written = Written::default();
             let mut lines = Vec::new();
             for part in bytes.chunks(size) {
-                // What the socket did not take comes again.
+                // The second slice stands for bytes that the socket did not accept.
                 let slices = [IoSlice::new(part), IoSlice::new(b"later")];
                 written.add(&slices, part.len(), &TraceConfig::default(), |line| {
                     lines.push(line.to_owned());

@@ -1,4 +1,4 @@
-//! Work for consumers outside a delivery: what a delivery defers, and following changes of a queue's leader.
+//! Consumer work outside the delivery path: deferred tasks, and recovery after a queue's leader changes.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -10,7 +10,7 @@ use mainstem_queues::Backend;
 
 use super::{Demand, Event, Host, pump, with_readers};
 
-/// A new leader waits longer than this for consumers to claim their messages.
+/// Shorter than the time that a new leader waits for consumers to claim their messages.
 const TICK: Duration = Duration::from_millis(500);
 
 /// A frontend's state on one worker.
@@ -19,7 +19,7 @@ pub struct Maintenance {
     /// Connections with readers or unconfirmed acknowledgements. A timer task runs while there are any.
     watched: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
     deferred: RefCell<Vec<(u64, Task)>>,
-    /// Connections to pump when their socket has taken more.
+    /// Connections to pump after their next socket write.
     pub(super) blocked: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
 }
 
@@ -123,7 +123,8 @@ async fn tick<H: Host>(local: Rc<Local<H>>) {
     }
 }
 
-/// Repeats claims, requests and acknowledgements that a new leader does not know. Returns whether to keep watching.
+/// Resends claims, requests and acknowledgements that a new leader does not know of. Returns whether to keep watching the
+/// connection.
 fn follow_leaders<H: Host>(Pair { connection, conn }: &Pair<H>) -> bool {
     let local = &connection.local;
     let Some(store) = local.front.store() else {

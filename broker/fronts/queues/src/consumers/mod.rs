@@ -31,14 +31,14 @@ pub trait Host: Protocol {
     type Reader: AsMut<Reader>;
 
     fn maintenance(own: &Self::Own) -> &Maintenance;
-    /// The ID of the subscription whose runs the frontend passes to [`arrive`].
+    /// The ID of the subscription whose runs the frontend passes to [`on_inbox_run`].
     fn inbox_id(reader: u32) -> Vec<u8>;
 
     /// `None` before the login.
     fn readers(&mut self) -> Option<(&mut Readers<Self::Reader>, &Principal)>;
     /// Visits each reader with its number and demand.
     fn demands(&mut self, visit: impl FnMut(u32, &mut Reader, Demand));
-    /// Passes a delivery to [`Reader::arrived`] and encodes it. Returns whether the client gets it.
+    /// Passes a delivery to [`Reader::on_delivery`] and encodes it. Returns whether it was sent to the client.
     fn deliver(&mut self, own: &Self::Own, reader: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool;
     fn notify(connection: &Connection<Self>, conn: &Rc<Conn>, event: Event);
 }
@@ -53,7 +53,7 @@ pub enum Demand {
     Cancelled,
 }
 
-/// Readers are identified by number, acknowledgements by the frame given to [`Readers::settle`].
+/// An event for the frontend. Readers are identified by number, acknowledgements by the frame passed to [`Readers::settle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The reader's request has ended without a message.
@@ -77,9 +77,9 @@ pub enum Event {
 
 pub struct Delivery<'a> {
     pub held: Held,
-    /// Messages behind it in the queue.
+    /// Messages remaining in the queue after this one.
     pub left: u64,
-    /// The client has acknowledged it to a former leader.
+    /// The client already acknowledged this message to a former leader.
     pub is_acknowledged: bool,
     pub subject: &'a [u8],
     pub headers: &'a [u8],
@@ -91,9 +91,9 @@ pub struct Options<'a> {
     /// Messages count as acknowledged once the socket has taken them.
     pub auto_ack: bool,
     pub prefetch: u32,
-    /// Consumers with a lower priority get what this one has no room for.
+    /// Lower-priority consumers get messages only while this one is at its prefetch limit.
     pub priority: i64,
-    /// Where to start in a stream queue.
+    /// Start position in a stream queue.
     pub offset: Offset,
     pub filter: Option<&'a StreamFilter>,
     /// Applied by the queue's leader, unless empty.
@@ -117,7 +117,7 @@ fn with_readers<H: Host, T>(
     visit(connection.session.borrow_mut().readers()?.0)
 }
 
-/// Starts a reader of the queue that `wish` has found, and returns its number. Messages come after the next [`pump`].
+/// Starts a reader on the declared queue and returns its number. Deliveries begin after the next [`pump`].
 pub fn begin<H: Host>(
     connection: &Connection<H>,
     conn: &Rc<Conn>,
@@ -181,7 +181,8 @@ pub fn end<H: Host>(connection: &Connection<H>, conn: &Conn, number: u32) -> Opt
     Some(reader)
 }
 
-/// The readers to end before a disconnect is confirmed: all but those that wait for the socket to acknowledge.
+/// The readers to stop before a disconnect is confirmed: all except auto-ack readers whose messages are not yet written to the
+/// socket.
 pub fn closable<H: Host>(connection: &Connection<H>) -> Vec<u32> {
     let mut numbers = Vec::new();
     connection.session.borrow_mut().demands(|number, reader, _| {
@@ -212,7 +213,7 @@ pub fn recheck<H: Host>(connection: &Connection<H>) -> Result<(), Denied> {
         .try_for_each(|reader| store.queues.check_consume(principal, reader.as_mut().wish()))
 }
 
-/// Handles a run that came to a reader's inbox.
+/// Handles a run that arrived at a reader's inbox.
 pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, out: &mut Vec<u8>) -> Picked {
     let Some(conn) = connection.conn() else {
         return Picked::Written(0);
@@ -245,7 +246,7 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
                 timestamp_ns,
             }) => {
                 reader.fence.detect_restart(held.lead, timestamp_ns);
-                // Many readers together can exceed what each is limited to.
+                // Each reader is limited, but many together can still overrun the client's buffer.
                 reader.is_overrun |=
                     readers.buffered > max_buffered && inboxes::is_of_consumer(reader.inbox());
                 readers.buffered += run.body(entry).len();
@@ -283,8 +284,8 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
     Picked::Written(written)
 }
 
-/// Sends outstanding acknowledgements, and requests what the client has room for. Call it after deliveries were flushed, and
-/// on the connection's timer.
+/// Sends outstanding acknowledgements, and requests as many messages as the client can accept. Call it after deliveries were
+/// flushed, and on the connection's timer.
 pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
     let Some(store) = connection.local.front.store().filter(|_| !conn.is_closed()) else {
         return;
@@ -318,7 +319,7 @@ pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
     }
 }
 
-/// Subscribes to the confirmations of acknowledgements. The frontend passes the runs of `id` to [`confirmed`].
+/// Subscribes to the confirmations of acknowledgements. The frontend passes the runs of `id` to [`on_confirmation`].
 pub fn expect_confirmations<H: Host>(
     connection: &Connection<H>,
     conn: &Rc<Conn>,

@@ -12,7 +12,7 @@ use crate::unconfirmed::Unconfirmed;
 pub struct Readers<R> {
     pub(super) all: BTreeMap<u32, R>,
     pub(super) last: u32,
-    /// Bytes buffered for the client at the last pump, and delivered since.
+    /// Bytes buffered for the client at the last pump, plus those delivered since.
     pub(super) buffered: usize,
     pub(super) unconfirmed: Unconfirmed,
 }
@@ -65,7 +65,7 @@ impl<R: AsMut<Reader>> Readers<R> {
             Vec::new()
         };
         let count = earlier.len() + 1;
-        // In a stream queue, an acknowledgement only makes room.
+        // In a stream queue, an acknowledgement only grants credit, so there is nothing to confirm.
         let frame = frame.filter(|_| !reader.is_of_log());
         for held in earlier.into_iter().chain([last]) {
             match frame {

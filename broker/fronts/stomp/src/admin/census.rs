@@ -1,4 +1,4 @@
-//! A connection as the administration service lists it.
+//! Describes STOMP connections and their subscriptions to the administration service.
 
 use front_common::census::{Listed, Profile, Subscribed};
 use mainstem_core::Conn;

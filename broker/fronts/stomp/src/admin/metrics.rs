@@ -1,4 +1,4 @@
-//! The front's figures.
+//! Metrics of the STOMP frontend.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use crate::front::Front;
 
 struct Metrics(Arc<Front>);
 
-/// Adds the metrics of the front.
+/// Registers the frontend's metrics.
 pub fn register(registry: &mut Registry, front: &Arc<Front>) {
     registry.metrics(Arc::new(Metrics(Arc::clone(front))));
 }
@@ -98,7 +98,7 @@ impl MetricSource for Metrics {
     }
 }
 
-/// Subscriptions of this worker's clients, and messages that they have.
+/// Returns the number of subscriptions and of unacknowledged messages on this worker.
 fn held_here() -> (u64, u64) {
     let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
     let of_client = |pair: &front_common::Pair<_>| {

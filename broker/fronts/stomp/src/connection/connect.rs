@@ -1,4 +1,4 @@
-//! CONNECT: who it is, and what both sides agree on.
+//! CONNECT: authentication, and negotiation of version and heartbeats.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -18,16 +18,16 @@ use crate::session::client::Client;
 
 const SERVER: &str = concat!("mainstem/", env!("CARGO_PKG_VERSION"));
 
-/// The broker shows that it is alive no more often than that.
+/// Minimum interval between heartbeats sent by the broker.
 const SHORTEST_BEAT_MS: u32 = 100;
-/// How late a sign of life may be: twice its time, and this at least.
+/// Minimum grace period for a late client heartbeat. Otherwise the grace period is one heartbeat interval.
 const TOLERANCE: Duration = Duration::from_secs(1);
 
-/// What a client wants, kept while it is found out who it is.
+/// Parameters of the CONNECT frame, kept while authentication is pending.
 struct Hello {
     version: Version,
     heart_beat: HeartBeat,
-    /// An account, or what the client calls this machine.
+    /// The `host` header: an account name, or just the server's host name.
     host: Option<Box<str>>,
 }
 
@@ -69,7 +69,7 @@ fn admit(
     outcome: Result<Principal, AuthError>,
 ) -> Result<(), CloseReason> {
     let front = &connection.local.front;
-    // Clients also put the machine's name there.
+    // Ignore a `host` that is not an account, because clients also send the server's host name there.
     let account = hello.host.as_deref().filter(|host| {
         front
             .node

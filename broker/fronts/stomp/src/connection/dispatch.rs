@@ -1,4 +1,4 @@
-//! The protocol of one connection: frames in, effects out. No IO.
+//! Parses and dispatches the frames of one connection. Does no I/O.
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -19,17 +19,17 @@ use crate::publish::send;
 use crate::session::client::{Client, Subscribed};
 use crate::session::transactions;
 
-/// State of one connection's conversation.
+/// Protocol state of one connection.
 pub struct Session {
     parser: Parser,
-    /// Since CONNECT agreed on one.
+    /// Set once CONNECT has negotiated a version.
     pub(crate) version: Option<Version>,
-    /// Since it was let in.
+    /// Set once the client is authenticated.
     pub(crate) client: Option<Box<Client>>,
-    /// What frames wait for.
+    /// While this is set, no frames are processed.
     pub(crate) step: Option<Step>,
     pub(crate) last_inbound: Instant,
-    /// When the client is looked after next; other timers come in between.
+    /// Time of the next heartbeat and timeout check. The connection's timer may also fire earlier, for other reasons.
     pub(crate) next_look: Instant,
     pub(crate) next_beat: Option<Instant>,
 }
@@ -37,11 +37,11 @@ pub struct Session {
 pub(crate) type Step = front_common::Step<Session>;
 pub(crate) type Then = front_common::Then<Session>;
 
-/// How far a frame is.
+/// The result of handling a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Turn {
     Done,
-    /// Nothing has happened: it has its turn again when the session's step is over.
+    /// The frame had no effect yet, and is processed again when the session's pending task completes.
     Again,
 }
 
@@ -58,7 +58,7 @@ impl Session {
         }
     }
 
-    /// The client is let in.
+    /// Installs the authenticated client, and the parser limits that apply after CONNECT.
     pub(crate) fn enter(&mut self, client: Client, limits: Limits) {
         self.parser.connected(client.version, limits);
         self.client = Some(Box::new(client));
@@ -69,10 +69,10 @@ impl Session {
     }
 }
 
-/// Handles all whole frames of `data`.
+/// Handles all complete frames in `data`.
 ///
 /// # Errors
-/// The connection has to end.
+/// The connection must be closed.
 pub(crate) fn process(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -137,7 +137,7 @@ fn one(
     turn.map_err(|refusal: Refusal| refusal.of(frame))
 }
 
-/// Tells the client that a frame is done, if it wants to know.
+/// Sends a RECEIPT if the client requested one.
 pub(crate) fn receipt(connection: &Connection, conn: &Rc<Conn>, id: Option<&str>) {
     let version = connection.session.borrow().version;
     if let (Some(id), Some(version)) = (id, version) {
@@ -146,13 +146,13 @@ pub(crate) fn receipt(connection: &Connection, conn: &Rc<Conn>, id: Option<&str>
     }
 }
 
-/// The same for a frame that is done at once.
+/// Completes a frame that awaits no outcomes, and sends its receipt if requested.
 pub(crate) fn done(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Turn {
     receipt(connection, conn, frame.receipt().as_deref());
     Turn::Done
 }
 
-/// An answer to a frame has come.
+/// Records one outcome for the pending frame `number`, and sends its receipt after the last.
 pub(crate) fn answered(connection: &Connection, conn: &Rc<Conn>, number: u64) {
     let done = connection.with_client(|client| client.receipts.answered(number));
     if let Some(id) = done.flatten() {
@@ -162,7 +162,7 @@ pub(crate) fn answered(connection: &Connection, conn: &Rc<Conn>, number: u64) {
     }
 }
 
-/// Ends the connection of a client that said goodbye, when all that it sent is done.
+/// Closes the connection after DISCONNECT, once all earlier frames have completed.
 fn leave(connection: &Connection, conn: &Rc<Conn>) {
     let id = connection.with_client(|client| match client.receipts.is_empty() {
         true => client.leaves.clone(),
@@ -177,12 +177,12 @@ fn leave(connection: &Connection, conn: &Rc<Conn>) {
     }
 }
 
-/// Goes on when what frames waited for is there.
+/// Waits until the session can process frames again, and runs the continuation of its pending task.
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
     connection.poll_step(conn, cx, |session| &mut session.step, || ())
 }
 
-/// What a subscription gets of a run.
+/// Selects the messages of a run that subscription `id` receives. Encodes them into `out` unless the run is delivered unchanged.
 pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut Vec<u8>) -> Picked {
     let id = match Id::read(id) {
         Id::Live(live) => live,
@@ -232,7 +232,7 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
     Picked::Written(written)
 }
 
-/// The last words.
+/// Sends the final ERROR frame, if the close reason has one.
 pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     let version = connection.session.borrow().version;
     let worker = &connection.local.worker;

@@ -1,4 +1,4 @@
-//! What is due for a connection: signs of life both ways, and what waits for its socket.
+//! A connection's timer: heartbeats in both directions, the CONNECT timeout and the write deadline.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -10,15 +10,16 @@ use wire_stomp::encode::HEART_BEAT;
 use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 
-/// Time between two looks at a client that promised no signs of life, and wants none.
+/// Check interval for a client with heartbeats disabled in both directions.
 const SELDOM: Duration = Duration::from_secs(300);
-/// The same while a password is being checked.
+/// Minimum check interval before authentication. It applies when a password check outlasts the CONNECT timeout.
 const SOON: Duration = Duration::from_secs(1);
 
-/// A time that was scheduled has come; which one is seen by looking.
+/// Handles a timer event. Timers carry no reason, so this checks every deadline.
 pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     let now = Instant::now();
-    // A busy consumer gets backpressure instead. Heartbeats and TCP detect a dead one.
+    // The write deadline does not apply to subscribers. A busy consumer gets backpressure instead, and heartbeats and TCP detect
+    // a dead one.
     if connection.with_client(|client| client.readers.last_number() > 0 || !client.subscriptions.is_empty())
         != Some(true)
     {
@@ -37,7 +38,7 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     consumers::pump(connection, conn);
 }
 
-/// Looks whether the client is still there, shows that the broker is, and says when that is done next.
+/// Enforces the CONNECT and heartbeat timeouts, sends a heartbeat if one is due, and schedules the next check.
 pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
     let (is_waiting, last_inbound, next_beat, times) = {
         let session = connection.session.borrow();
@@ -45,7 +46,7 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
             .client
             .as_ref()
             .map(|client| (client.patience, client.beat));
-        // What it sends is not read meanwhile.
+        // A paused connection is not read, so its silence does not count.
         let is_waiting = session.is_busy();
         let last_inbound = if is_waiting { now } else { session.last_inbound };
         (is_waiting, last_inbound, session.next_beat, times)

@@ -1,4 +1,4 @@
-//! STOMP on the connections that all fronts share.
+//! Implements the shared frontend `Session` trait for STOMP.
 
 pub(crate) mod connect;
 pub(crate) mod dispatch;
@@ -25,12 +25,12 @@ use crate::front::{Front, limits};
 use crate::session::client::Client;
 
 pub(crate) type Connection = front_common::Connection<Session>;
-/// The front on one worker.
+/// The STOMP frontend's connections and timers on one worker.
 pub type Local = front_common::Local<Session>;
 
-/// What the front has on each worker.
+/// STOMP-specific state of each worker.
 pub struct Own {
-    /// What this worker's connections publish to streams; it goes on at the end of each read.
+    /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
     pub(crate) consumers: Maintenance,
 }
@@ -44,9 +44,9 @@ impl Default for Own {
     }
 }
 
-/// What sessions add to a connection.
+/// Access to a connection's authenticated client.
 pub(crate) trait WithClient {
-    /// Looks at the client, if it was let in. Nothing may be delivered meanwhile.
+    /// Calls `f` with the client, if it is authenticated. The session stays borrowed, so `f` must not trigger deliveries.
     fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
 }
 

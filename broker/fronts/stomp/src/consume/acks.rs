@@ -15,7 +15,7 @@ use crate::error::Refusal;
 use crate::session::client::Subscribed;
 use crate::session::{queue, transactions};
 
-/// What a client says of a message.
+/// A client's ACK or NACK of one queue message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     reader: u32,
@@ -25,7 +25,7 @@ pub(crate) struct Answer {
 
 pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
     let id = frame.acknowledged()?;
-    // Nobody waits for what becomes of a live message.
+    // Live messages are not tracked, so acknowledging one is a no-op.
     let takes_acks = |of: &Subscribed| matches!(of, Subscribed::Live { takes_acks: true, .. });
     if id
         .strip_prefix(LIVE)
@@ -64,7 +64,8 @@ pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>
     Ok(Turn::Done)
 }
 
-/// Says it to the queue. `frame`: the number of the one whose client waits until that is stored.
+/// Forwards the acknowledgement to the queue. `frame` is the number of the pending frame, if any, that completes once it is
+/// stored.
 pub(crate) fn apply(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -80,7 +81,7 @@ pub(crate) fn apply(
     };
     let is_done = connection.with_client(|client| {
         let is_cumulative = match client.readers.get(&answer.reader)?.mode() {
-            // It is acknowledged by being sent.
+            // In auto mode, a message is acknowledged when it is sent.
             AckMode::Auto => return None,
             mode => mode == AckMode::Client,
         };

@@ -1,4 +1,4 @@
-//! Subscriptions to queues: what comes to them is written to their clients.
+//! Queue subscriptions: starts and ends their readers, and writes deliveries as MESSAGE frames.
 
 use std::rc::Rc;
 
@@ -21,17 +21,17 @@ use crate::error::{CloseReason, Kind, Refusal};
 
 use crate::session::destination::{self, Route};
 
-/// What a SUBSCRIBE asks for.
+/// Options of a SUBSCRIBE frame for a queue.
 pub(crate) struct Wanted {
-    /// The subscription's id; `None`: it has none.
+    /// The subscription's `id` header, which STOMP 1.0 may omit.
     pub(crate) key: Option<Box<str>>,
     pub(crate) destination: Box<str>,
     pub(crate) mode: AckMode,
-    /// Messages that the client takes without acknowledging them; 0: as many as it may.
+    /// Maximum number of unacknowledged messages; 0: the broker's limit.
     pub(crate) prefetch: u32,
-    /// Clients of a lower one get what this one has no room for.
+    /// Consumer priority. Consumers with a lower priority only get messages when this one is at capacity.
     pub(crate) priority: i64,
-    /// Where it begins, if the queue keeps what is read.
+    /// Start position, for a stream queue.
     pub(crate) offset: Offset,
     pub(crate) filter: StreamFilter,
     pub(crate) selection: Option<Selection>,
@@ -39,17 +39,17 @@ pub(crate) struct Wanted {
 
 pub struct Reader {
     wanted: Wanted,
-    /// Stands before the subjects of what came by topics.
+    /// Prefix of the stored subjects of messages that arrived through a topic.
     topics: String,
-    /// It was unsubscribed while deliveries were buffered, and ends when the socket has taken them.
+    /// Set on UNSUBSCRIBE. An auto-ack reader stays alive until its buffered deliveries have been written to the socket.
     is_cancelled: bool,
-    /// An embedded client takes no more messages for now, and keeps those that it has.
+    /// Set by an embedded client to stop new deliveries while it keeps its unacknowledged messages.
     pub(crate) is_paused: bool,
-    /// Without acknowledgements it has what the client's socket has not taken yet.
+    /// Tracks unacknowledged messages. In auto-ack mode, these are the messages not yet written to the socket.
     pub(crate) of_queue: front_queues::Reader,
 }
 
-/// Begins to read a queue. Gives the reader's number.
+/// Starts consuming a queue, and returns the new reader's number.
 pub(crate) fn begin(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -205,7 +205,7 @@ impl Reader {
         self.wanted.mode
     }
 
-    /// Where a message was sent, for who subscribes to an exchange.
+    /// For a subscription to an exchange, returns the destination that the message was originally sent to.
     fn route_of(&self, block: &[u8]) -> Option<String> {
         self.of_queue.wish().binding.as_ref()?;
         let (exchange, key) = mainstem_message::route(block)?;
@@ -216,7 +216,7 @@ impl Reader {
         Some(route.to_string())
     }
 
-    /// Writes a message to the client.
+    /// Encodes a delivery as a MESSAGE frame.
     fn write(&self, out: &mut Vec<u8>, version: Version, id: &str, message: &Delivery<'_>) {
         let (delivered, payload) = (message.held.delivered, message.payload);
         let delivery = encode::Delivery {
@@ -245,13 +245,13 @@ impl Reader {
     }
 }
 
-/// Ends a subscription. What the client has and did not acknowledge is another one's.
+/// Ends a subscription and returns its queue. Unacknowledged messages are requeued for other consumers.
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) -> Option<(Wish, StreamRef)> {
     let (queue, is_draining) = connection.with_client(|client| {
         let reader = client.readers.get_mut(&number)?;
         reader.is_cancelled = true;
         let (wish, stream) = (reader.of_queue.wish().clone(), reader.of_queue.stream().clone());
-        // It may be about to be deleted.
+        // Evict the queue from the cache, because it may be about to be deleted.
         client.queues.retain(|known, _| known.name != wish.name);
         Some(((wish, stream), reader.mode() == AckMode::Auto))
     })??;

@@ -1,4 +1,4 @@
-//! Live messages as MESSAGE frames, and what the core calls subscriptions.
+//! Encodes live messages as MESSAGE frames, and defines the subscription IDs registered with the core.
 
 use std::cell::Cell;
 
@@ -8,7 +8,7 @@ use wire_stomp::{Version, encode};
 
 use crate::session::destination;
 
-/// How deliveries are written to clients of one version. It has a value, so that each has an address of its own.
+/// Encodes deliveries for one STOMP version. It is not zero-sized, so each of the statics has a distinct address.
 pub(crate) struct MessageEncoder(Version);
 
 static V1_0: MessageEncoder = MessageEncoder(Version::V1_0);
@@ -23,38 +23,38 @@ pub(crate) fn of(version: Version) -> &'static MessageEncoder {
     }
 }
 
-/// Begins the ids of live messages: nothing comes of their acknowledgement.
+/// Prefix of the IDs of live messages, whose acknowledgements are ignored.
 pub(crate) const LIVE: char = 't';
 
 thread_local! {
-    /// Messages that this thread wrote: their ids differ for each connection, which stays on it.
+    /// Counter for live message IDs. A connection never leaves its thread, so they are unique per connection.
     static WRITTEN: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A subscription, as the core knows it.
+/// A subscription's ID in the core, which encodes its kind and options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Id<'a> {
     Live(Live<'a>),
-    /// The inbox of a reader.
+    /// The inbox of the queue reader with this number.
     Queue(u32),
-    /// Where acknowledgements are confirmed.
+    /// The inbox on which acknowledgements are confirmed.
     Confirmations,
-    /// Shows that the owner of temporary queues is there.
+    /// Signals that the owner of exclusive queues is still connected.
     Owner,
 }
 
 /// A subscription to live subjects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Live<'a> {
-    /// What the client calls it, or its destination.
+    /// The client's subscription ID or, without one, its destination.
     pub(crate) key: &'a str,
     pub(crate) has_id: bool,
-    /// The client is to acknowledge its messages.
+    /// Whether MESSAGE frames carry an `ack` header.
     pub(crate) acks: bool,
     pub(crate) selects: bool,
-    /// Its filter begins with a wildcard.
+    /// Whether the filter starts with a wildcard.
     pub(crate) is_wild: bool,
-    /// It is the second filter of the subscription.
+    /// Marks the second filter of a subscription: `a.#` needs both `a` and `a.>`.
     pub(crate) is_second: bool,
 }
 
@@ -117,7 +117,7 @@ impl MessageEncoder {
         encode::message(out, self.0, destination, all, payload.len());
     }
 
-    /// One whole frame.
+    /// Encodes one complete MESSAGE frame.
     pub(crate) fn one(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &Live<'_>, payload: &[u8]) {
         self.put_head(out, run, entry, id, &destination::of_subject(run.subject));
         out.extend_from_slice(payload);

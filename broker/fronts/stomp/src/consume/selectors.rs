@@ -1,22 +1,22 @@
-//! Selectors: who applies them, and what becomes of the messages that they leave out.
+//! Message selectors: their evaluation, and the handling of queue messages that do not match.
 
 use mainstem_message::stomp;
 use mainstem_streams::AckKind;
 use wire_stomp::selector::Selector;
 
-/// A leader of an older version knows no selectors: so long it keeps what it is given back.
+/// Redelivery delay for a non-matching message, which an older leader without selector support may deliver.
 const NOT_AGAIN_NS: u64 = 1_000_000_000;
 
 /// The selector of a subscription that reads a queue.
 pub(crate) struct Selection {
     pub(crate) selector: Selector,
-    /// Where others read the queue too, its leader applies this, and keeps for them what is left out. `None`: the queue is the
-    /// subscription's own, and that is dropped.
+    /// For a shared queue, the selector text that its leader applies, leaving non-matching messages to other consumers. `None`:
+    /// the queue belongs to this subscription, and non-matching messages are dropped.
     pub(crate) for_leader: Option<Box<str>>,
 }
 
 impl Selection {
-    /// What becomes of a message that came; `None`: the client gets it.
+    /// Returns how to settle a message that does not match; `None` if it matches and goes to the client.
     pub(crate) fn refusal(&self, block: &[u8]) -> Option<AckKind> {
         (!selects(&self.selector, block)).then_some(match self.for_leader {
             Some(_) => AckKind::Nak {
@@ -27,10 +27,11 @@ impl Selection {
     }
 }
 
-/// Whether a message with this header block is selected.
+/// Whether the selector matches a message with this header block.
 pub(crate) fn selects(selector: &Selector, block: &[u8]) -> bool {
     let mut headers = stomp::decode(block, b"");
-    // Both the headers and the lookups can number thousands. The sort is stable, so the first of equal names counts.
+    // Sort for binary search: there can be thousands of headers and of lookups. The sort is stable, so the first of repeated
+    // headers wins.
     headers.sort_by(|(one, _), (other, _)| one.cmp(other));
     selector.matches(|name| {
         let found = headers
@@ -40,7 +41,7 @@ pub(crate) fn selects(selector: &Selector, block: &[u8]) -> bool {
     })
 }
 
-/// As [`Outlet::selector`](mainstem_streams::Outlet::selector).
+/// Implements [`Outlet::selector`](mainstem_streams::Outlet::selector).
 pub fn selector_of(inbox: &[u8]) -> Option<mainstem_streams::Selector> {
     let selector = Selector::parse(&mainstem_queues::selector_of(inbox)?).ok()?;
     Some(mainstem_streams::Selector::new(move |block| {

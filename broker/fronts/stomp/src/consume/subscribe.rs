@@ -146,7 +146,7 @@ fn needs_binding(
     else {
         return Ok(false);
     };
-    // NACK and prefetch need a queue too, but a client that may not have one can still subscribe.
+    // NACK and prefetch also need a queue. A client that is not permitted to declare one gets a live subscription instead.
     let wish = bound(connection, conn, frame, "", &topic_route(name))?;
     let is_permitted = connection.with_client(|client| {
         let who = &client.principal;
@@ -157,7 +157,7 @@ fn needs_binding(
     Ok(is_permitted == Some(true) && name.len() < wire_amqp::MAX_SHORT_BYTES)
 }
 
-/// The queue of a subscription to an exchange.
+/// Returns the queue declaration for a subscription to an exchange.
 fn bound(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -189,7 +189,7 @@ fn exclusive(
         .transpose()
 }
 
-/// Begins to read a queue: the number of its reader. `None`: it is being looked up, and the frame has to wait.
+/// Starts consuming a queue, and returns the reader's number. `None`: a lookup is pending, and the frame must be retried.
 fn read(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -250,7 +250,7 @@ fn read(
     deliver::begin(connection, conn, (wish, stream), wanted).map(Some)
 }
 
-/// The queue of a subscription that is durable, or shared by `x-queue-name`.
+/// Returns the queue declaration for a subscription that is durable, or shared through `x-queue-name`.
 fn named(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> Result<Wish, Refusal> {
     let name = match frame.headers.get("x-queue-name") {
         Some(name) => name.into_owned(),
@@ -274,7 +274,8 @@ fn named(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> Res
     })
 }
 
-/// What the client calls a subscription, and whether that is an id: 1.0 does without.
+/// Returns the subscription's key, and whether it is an `id` header. STOMP 1.0 may omit `id`, and then the key is the
+/// destination.
 fn key_of(connection: &Connection, frame: &Frame<'_>) -> Result<(Box<str>, bool), Refusal> {
     let version = connection.session.borrow().version;
     match frame.headers.get("id").filter(|id| !id.is_empty()) {
@@ -297,7 +298,7 @@ fn is_durable(frame: &Frame<'_>) -> bool {
         || flag(frame, "auto-delete") == Some(false)
 }
 
-/// Where a reader of a log begins.
+/// Parses the start position for a stream queue.
 fn offset(frame: &Frame<'_>) -> Result<Offset, Refusal> {
     let Some(text) = frame.headers.get(OFFSET) else {
         return Ok(Offset::default());
@@ -307,7 +308,7 @@ fn offset(frame: &Frame<'_>) -> Result<Offset, Refusal> {
         .ok_or_else(|| Refusal::session(format!("invalid {OFFSET} {text:?}: expected {what}")))
 }
 
-/// The number in a header; 0: there is none.
+/// Parses a numeric header; 0 if it is absent.
 fn number_of<N: FromStr + Default>(frame: &Frame<'_>, name: &str, what: &str) -> Result<N, Refusal> {
     let Some(text) = frame.headers.get(name) else {
         return Ok(N::default());
@@ -316,7 +317,7 @@ fn number_of<N: FromStr + Default>(frame: &Frame<'_>, name: &str, what: &str) ->
     text.trim().parse().map_err(bad)
 }
 
-/// Subscribes to live subjects; the ids that the core knows them by.
+/// Subscribes to live subjects, and returns the subscriptions' IDs in the core.
 fn listen(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -338,10 +339,10 @@ fn listen(
     Ok(ids)
 }
 
-/// Whether all subscriptions are still permitted after a reload. The core leaves denied subjects out of live wildcards.
+/// Whether all subscriptions are still permitted after a reload. For live wildcards, the core filters out denied subjects.
 pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> bool {
     let ids = connection.with_client(|client| {
-        // They were declared under the old permissions.
+        // The cached queues were declared under the old permissions.
         client.queues.clear();
         let ids = client
             .subscriptions
@@ -404,7 +405,7 @@ fn is_temporary(wish: &Wish) -> bool {
     wish.is_implicit && wish.life.owner.is_some()
 }
 
-/// Has the queue of a subscription removed with all that it holds, and answers then.
+/// Deletes a subscription's queue with its messages, and then sends the receipt.
 fn delete(connection: &Connection, frame: &Frame<'_>, (wish, queue): (Wish, StreamRef)) -> Turn {
     let receipt = frame.receipt().map(Cow::into_owned);
     let principal = connection.with_client(|client| client.principal.clone());

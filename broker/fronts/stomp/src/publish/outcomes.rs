@@ -1,4 +1,4 @@
-//! What streams have to say of publishes.
+//! Routes the outcomes of stream publishes back to their connections.
 
 use mainstem_core::Node;
 use mainstem_queues::{Outcome, tell_workers};
@@ -9,7 +9,7 @@ use crate::connection::dispatch;
 use crate::connection::{Connection, Local, WithClient};
 use crate::error::{CloseReason, Kind};
 
-/// As [`Outlet::published`](mainstem_streams::Outlet::published), for publishes of this front.
+/// Implements [`Outlet::published`](mainstem_streams::Outlet::published) for STOMP publishes.
 pub fn published(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
     tell_workers(node, outcomes, tell);
 }
@@ -22,7 +22,7 @@ fn tell(told: Vec<Outcome>) {
         };
         match error {
             None => dispatch::answered(&pair.connection, &pair.conn, ticket.number),
-            // A queue that refuses new messages is full: as with RabbitMQ, nobody hears of it who does not ask.
+            // A full queue rejected the message. As in RabbitMQ, this is reported only if the client requested a receipt.
             Some(Error::StoreFailed(_)) if !is_asked(&pair.connection, ticket.number) => {
                 dispatch::answered(&pair.connection, &pair.conn, ticket.number);
             }
@@ -36,7 +36,7 @@ pub(crate) fn is_asked(connection: &Connection, number: u64) -> bool {
     is_asked.unwrap_or(false)
 }
 
-/// A message is not stored, or nobody knows.
+/// Closes the connection because a message was not stored, or its outcome is unknown.
 fn failed(connection: &Connection, number: u64, error: &Error) {
     let receipt = connection
         .with_client(|client| client.receipts.failed(number))

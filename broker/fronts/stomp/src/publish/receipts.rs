@@ -1,10 +1,10 @@
-//! What a client waits for: each frame that streams have to do with is done when all of them have answered.
+//! Tracks pending frames. A frame that involves streams completes when all of them have reported an outcome.
 
 use std::collections::HashMap;
 
-/// Frames without an outcome, at most; then the client is not read from.
+/// Maximum number of pending frames. At the limit, the connection stops reading.
 const MAX_AWAITED: usize = 4_096;
-/// Bytes of them, about.
+/// Approximate limit on the total size of pending frames.
 const MAX_AWAITED_BYTES: usize = 8 << 20;
 
 #[derive(Default)]
@@ -17,12 +17,13 @@ pub(crate) struct Receipts {
 struct Awaited {
     bytes: usize,
     receipt: Option<Box<str>>,
-    /// Answers that are still to come.
+    /// Number of outcomes still outstanding.
     left: usize,
 }
 
 impl Receipts {
-    /// A frame of `bytes` is done when `parts` answers have come. Gives the number that they come under.
+    /// Registers a frame of `bytes` that completes after `parts` outcomes. Returns the number that identifies it in those
+    /// outcomes.
     pub(crate) fn expect(&mut self, receipt: Option<&str>, parts: usize, bytes: usize) -> u64 {
         self.last += 1;
         self.bytes += bytes;
@@ -35,14 +36,14 @@ impl Receipts {
         self.last
     }
 
-    /// So many more answers are to come.
+    /// Adds `parts` to the number of outcomes that the frame awaits.
     pub(crate) fn also(&mut self, number: u64, parts: usize) {
         if let Some(awaited) = self.awaited.get_mut(&number) {
             awaited.left += parts;
         }
     }
 
-    /// An answer has come. `Some`: it was the last one, and the client wants to know by this receipt, or not at all.
+    /// Records one outcome. If it was the last, returns `Some` with the frame's receipt ID, if it has one.
     pub(crate) fn answered(&mut self, number: u64) -> Option<Option<Box<str>>> {
         let awaited = self.awaited.get_mut(&number)?;
         awaited.left = awaited.left.saturating_sub(1);
@@ -58,12 +59,12 @@ impl Receipts {
         Some(awaited.receipt)
     }
 
-    /// The frame has failed.
+    /// Removes a failed frame, and returns its receipt ID.
     pub(crate) fn failed(&mut self, number: u64) -> Option<Box<str>> {
         self.remove(number)?
     }
 
-    /// The client wants to know what becomes of the frame.
+    /// Whether the client requested a receipt for the frame.
     pub(crate) fn is_asked(&self, number: u64) -> bool {
         self.awaited
             .get(&number)

@@ -1,4 +1,4 @@
-//! SEND: to whoever subscribes now, or to queues.
+//! SEND: publishing to live subscribers and to queues.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,25 +27,25 @@ use crate::publish::outcomes;
 use crate::session::destination::{self, Destination, TEMPORARY};
 use crate::session::{exchanges, queue, transactions};
 
-/// Longer ones are no reply subjects: clients of other protocols can not read such lines.
+/// Maximum length of a reply subject. Clients of other protocols cannot parse lines with longer ones.
 const MAX_REPLY_BYTES: usize = 128;
-/// What a queue takes of a message that it shares with others, about.
+/// Approximate memory per queue for a message that is stored once for several queues.
 const SHARE_BYTES: usize = 64;
-/// How often a publisher that is held back looks again.
+/// Interval at which a stalled publisher checks whether the stream has capacity again.
 const STALL_CHECK: Duration = Duration::from_millis(1);
 
-/// A message with its way.
+/// A message's headers and resolved destinations.
 pub(crate) struct Message {
     queues: Vec<StreamRef>,
     /// Set if it goes to a topic.
     subject: Option<Vec<u8>>,
     from_exchange: bool,
-    /// For metrics; empty for a queue, and `None` for a topic.
+    /// Exchange name for metrics; empty for a queue, and `None` for a topic.
     exchange: Option<Box<str>>,
     headers: Vec<u8>,
-    /// It goes to several queues, and is written once for them.
+    /// Set if the message goes to several queues and is stored once for all of them.
     level: Option<Level2>,
-    /// Those of them that get a copy all the same, since they send on what they refuse.
+    /// Number of queues that still get their own copy, because they dead-letter the messages that they reject.
     apart: usize,
 }
 
@@ -63,12 +63,12 @@ impl Message {
         }
     }
 
-    /// How many outcomes its receipt waits for.
+    /// Returns the number of outcomes that the message's receipt waits for.
     pub(crate) fn parts(&self) -> usize {
         self.queues.len() + usize::from(self.subject.is_some())
     }
 
-    /// The memory that it takes on its way.
+    /// Returns the memory that the message uses while in flight.
     pub(crate) fn bytes(&self, payload: &[u8]) -> usize {
         let (whole, parts) = (self.headers.len() + payload.len(), self.parts().max(1));
         match self.level {
@@ -132,7 +132,7 @@ pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
     })?
 }
 
-/// Parses a destination, if the client may send a payload of this size there.
+/// Parses a destination, and checks that the client may send a payload of this size to it.
 pub(crate) fn authorize(
     connection: &Connection,
     conn: &Conn,
@@ -149,7 +149,7 @@ pub(crate) fn authorize(
     who.check_payload(bytes)
         .map_err(|error| Refusal::session(error.to_string()))?;
     let is_allowed = match &destination {
-        // The connection also knows the responses that it may send.
+        // Check with the connection, which also tracks temporary permissions to respond.
         Destination::Topic(name) | Destination::Reply(name) => {
             !is_reserved(name.as_bytes())
                 && (!conn.restricts_publish() || conn.may_publish(&destination::subject_of(name)))
@@ -165,7 +165,7 @@ pub(crate) fn authorize(
     is_allowed.then_some(destination).ok_or_else(forbidden)
 }
 
-/// What a frame says besides the payload. `None`: its queue is being looked up.
+/// Resolves a SEND frame's destinations and headers. `None`: a lookup is pending, and the frame must be retried.
 fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Option<Message>, Refusal> {
     let text = frame.require("destination")?;
     let own = message_headers(frame)?;
@@ -244,7 +244,7 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
     }))
 }
 
-/// The headers that travel with the message. Of repeated ones, only the first counts.
+/// Returns the headers to forward with the message. Only the first of repeated headers is kept.
 fn message_headers<'a>(frame: &Frame<'a>) -> Result<Vec<stomp::Header<'a>>, Refusal> {
     if frame.headers.get("message-id").is_some() {
         return Err(Refusal::session(
@@ -281,7 +281,8 @@ fn encode_headers(
     Ok(stomp::encode(headers, user.unwrap_or("guest")))
 }
 
-/// A place for answers that lasts as long as the connection, which gets them without asking.
+/// Subscribes the connection to the inbox behind a `/temp-queue/` reply address, and returns its subject. The subscription lasts
+/// as long as the connection.
 fn temporary(connection: &Connection, conn: &Rc<Conn>, key: &str, name: &str) -> Result<Vec<u8>, Refusal> {
     let mut subject = format!("_INBOX.stomp.{:x}.{}.", connection.local.front.start, conn.id()).into_bytes();
     address::to_token(name.as_bytes(), &mut subject);
@@ -352,7 +353,7 @@ fn publish(
         .map_err(|_| Refusal::Forbidden(String::from_utf8_lossy(subject).into()))
 }
 
-/// Sends a message to its topic and its queues, whose outcomes come under `number`.
+/// Sends a message to its topic and queues. Their outcomes are reported for the pending frame `number`.
 pub(crate) fn dispatch(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -360,7 +361,7 @@ pub(crate) fn dispatch(
     payload: Payload<'_>,
     number: u64,
 ) -> Result<(), Refusal> {
-    // Uses up a response; for a topic, the core does that.
+    // Consumes a temporary permission to respond. For a topic, the core does this.
     if let [queue] = &message.queues[..]
         && !message.from_exchange
         && conn.restricts_publish()

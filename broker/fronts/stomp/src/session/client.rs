@@ -1,4 +1,4 @@
-//! A client that was let in, and what it has.
+//! State of an authenticated client.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,36 +20,36 @@ use crate::session::transactions::Transactions;
 pub(crate) struct Client {
     pub(crate) principal: Connected,
     pub(crate) version: Version,
-    /// Without a sign of life for so long it is taken for gone.
+    /// The connection is closed if nothing is received for this long.
     pub(crate) patience: Option<Duration>,
-    /// It wants a sign of life so often.
+    /// Interval of the heartbeats sent to the client.
     pub(crate) beat: Option<Duration>,
-    /// By their ids; those of 1.0 may have none, and go by their destinations.
+    /// Keyed by subscription ID or, for STOMP 1.0 subscriptions without one, by destination.
     pub(crate) subscriptions: HashMap<Box<str>, Subscribed, foldhash::fast::RandomState>,
-    /// Subscriptions to queues, by numbers of their own.
+    /// Readers of queue subscriptions, keyed by reader number.
     pub(crate) readers: Readers<Reader>,
-    /// Streams of queues that it has used.
+    /// Cache of queue lookups.
     pub(crate) queues: HashMap<Wish, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
     pub(crate) exchanges: exchanges::Known,
-    /// The queues that go with it.
+    /// Names of the exclusive queues, which are deleted when the connection closes.
     pub(crate) exclusive: HashSet<Box<str>>,
     pub(crate) routes: Option<Arc<Routes>>,
     pub(crate) receipts: Receipts,
     pub(crate) transactions: Transactions,
-    /// It said goodbye, and waits for this receipt.
+    /// Set after DISCONNECT, with its receipt ID if it has one.
     pub(crate) leaves: Option<Option<Box<str>>>,
 }
 
-/// What a subscription is in the core.
+/// The implementation behind a STOMP subscription.
 pub(crate) enum Subscribed {
     Live {
         ids: Vec<Vec<u8>>,
         selector: Option<Selector>,
         takes_acks: bool,
     },
-    /// With the number of its reader.
+    /// A subscription to a named queue, with its reader's number.
     Queue(u32),
-    /// The same for a topic or an exchange: the queue is the subscription's own.
+    /// A subscription to a topic or exchange through a dedicated queue, with its reader's number.
     Own(u32),
 }
 
@@ -72,7 +72,7 @@ impl Client {
         }
     }
 
-    /// Its next frames have to wait.
+    /// Whether frame processing must pause.
     pub(crate) fn is_busy(&self) -> bool {
         self.receipts.is_full() || self.leaves.is_some()
     }

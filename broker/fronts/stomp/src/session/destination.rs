@@ -1,4 +1,4 @@
-//! Destinations: what a SEND goes to, and what a SUBSCRIBE gets.
+//! Parses the destinations of SEND and SUBSCRIBE, and maps topics to subjects.
 
 use std::fmt;
 
@@ -7,24 +7,24 @@ use mainstem_queues::Wish;
 
 use crate::error::Refusal;
 
-/// Where replies to a client of this front go; see [`temporary`].
+/// Prefix of a `reply-to` header that requests a per-connection reply inbox.
 pub(crate) const TEMPORARY: &str = "/temp-queue/";
 const TOPIC: &str = "/topic/";
 const REPLY: &str = "/reply-queue/";
-/// Longest name of a queue, as with AMQP.
+/// Maximum length of a queue name, the same as for AMQP.
 pub(crate) const MAX_QUEUE_BYTES: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Destination {
-    /// A live subject; the name may have wildcards where it is subscribed to.
+    /// A live subject. In a SUBSCRIBE, the name may contain wildcards.
     Topic(Box<str>),
     Queue(Wish),
     Exchange(Route),
-    /// A live subject that was given as the place for an answer.
+    /// A live subject that was received as a reply address.
     Reply(Box<str>),
 }
 
-/// An exchange, and a routing key or that of a binding.
+/// An exchange, with a routing key or a binding key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) exchange: Box<str>,
@@ -64,7 +64,7 @@ impl Destination {
         }
         match kind {
             "/queue/" | "/amq/queue/" => {
-                // A slash in the name of a queue of RabbitMQ.
+                // RabbitMQ's escape for a slash in a queue name.
                 let name = name.replace("%2F", "/");
                 if name.len() > MAX_QUEUE_BYTES {
                     return bad("has a name longer than 200 bytes");
@@ -94,14 +94,14 @@ impl Destination {
     }
 }
 
-/// The subject of a topic that messages are sent to: nothing in it is a wildcard.
+/// Converts a SEND topic to a subject. Wildcard characters are escaped.
 pub(crate) fn subject_of(name: &str) -> Vec<u8> {
     let mut subject = Vec::with_capacity(name.len());
     address::dotted_to_subject(name.as_bytes(), &mut subject);
     subject
 }
 
-/// The destination of a live subject.
+/// Converts a live subject to a `/topic/` destination.
 pub(crate) fn of_subject(subject: &[u8]) -> String {
     let mut name = TOPIC.as_bytes().to_vec();
     address::subject_to_dotted(subject, &mut name);
@@ -111,7 +111,8 @@ pub(crate) fn of_subject(subject: &[u8]) -> String {
     }
 }
 
-/// The filters of a topic that is subscribed to: `*` is one level, `#` at the end any number of them, `>` at least one.
+/// Converts a SUBSCRIBE topic to subject filters. `*` matches one level; a trailing `#` matches zero or more, and a trailing `>`
+/// one or more.
 pub(crate) fn filters_of(name: &str) -> Result<Vec<Vec<u8>>, Refusal> {
     let levels: Vec<&str> = name.split('.').collect();
     let last = levels.len() - 1;

@@ -1,5 +1,5 @@
-//! Exchanges, which clients of AMQP or an operator have declared: a SEND goes to the queues that are bound, and a subscription reads a
-//! queue of its own.
+//! Exchanges, as declared by AMQP clients or operators. A SEND goes to the bound queues, and a SUBSCRIBE consumes a dedicated
+//! queue that it binds.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,18 +21,19 @@ use crate::error::{CloseReason, Kind, Refusal};
 use crate::session::destination::Route;
 use crate::session::queue;
 
-/// What a client knows of exchanges.
+/// A client's cached topology, and the results of lookups for the frame that is being retried.
 #[derive(Default)]
 pub(crate) struct Known {
     topology: Option<Arc<Topology>>,
-    /// For the frame that waits, all that its queues need was fetched, or its queue was bound.
+    /// Set when the pending frame's preparation is done: a metadata refresh or format activation for SEND, or the binding for
+    /// SUBSCRIBE.
     is_prepared: bool,
-    /// For the frame that waits, whether its stream queue can be read on this node.
+    /// Whether the pending frame's stream queue can be read on this node.
     pub(crate) is_readable: Option<bool>,
 }
 
-/// The queues of a message, and whether it reaches `amq.topic`.
-/// `None`: something is being looked up, and the frame has to wait.
+/// Returns the queues that a message routes to, and whether it reaches `amq.topic`. `None`: a lookup is pending, and the frame
+/// must be retried.
 pub(crate) fn route(
     connection: &Connection,
     frame: &Frame<'_>,
@@ -71,9 +72,9 @@ pub(crate) fn route(
         Err(Refused::Stale) => return self::route(connection, frame, route, headers),
         routed => routed?,
     };
-    // Another node may have made it just now.
+    // Another node may have just created the missing queue.
     let looks_up = lacks_some && store.streams.is_clustered();
-    // The first message that is written once for several queues changes the format of the log.
+    // Storing a message once for several queues requires format 2, which is activated on first use.
     let steps_up = queues.len() > 1 && store.streams.try_level_2().is_none();
     if !take_prepared(connection) && (looks_up || steps_up) {
         let work = async move {
@@ -95,7 +96,7 @@ pub(crate) fn route(
 pub(crate) fn own(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, Refusal> {
     let (owner, id) = (connection.local.front.owner(conn), Id::Owner.write());
     if conn.subscription(&id).is_none() {
-        // Before it is there, so that nobody takes it for a lost one.
+        // Subscribe before the queue is created, so that it is never mistaken for an orphan.
         let subject = owner_subject(&owner);
         let subscribed = connection
             .local
@@ -108,7 +109,7 @@ pub(crate) fn own(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, 
     Ok(owner)
 }
 
-/// The queue of a subscription that ends with its connection.
+/// Returns the declaration of a subscription's queue that is deleted when the connection closes.
 pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish, Refusal> {
     let owner = own(connection, conn)?;
     let number = connection.with_client(|client| client.readers.last_number());
@@ -125,7 +126,7 @@ pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish
     })
 }
 
-/// Makes a queue, and binds it. False: that is under way, and the frame has to wait.
+/// Declares and binds a queue. `false`: that is still in progress, and the frame must be retried.
 pub(crate) fn bind(
     connection: &Connection,
     conn: &Conn,
@@ -151,7 +152,8 @@ pub(crate) fn bind(
     Ok(false)
 }
 
-/// The exchanges of the client's account, of which this is one. `None`: they are being looked up, and the frame has to wait.
+/// Returns the account's topology, after checking that `exchange` exists. `None`: it is being loaded, and the frame must be
+/// retried.
 fn topology(
     connection: &Connection,
     frame: &Frame<'_>,
@@ -184,7 +186,8 @@ fn take_prepared(connection: &Connection) -> bool {
     taken.unwrap_or_default()
 }
 
-/// Does something where streams are, and notes what came of it. Then the frame has its turn again; an error ends the connection.
+/// Runs `work` on the streams runtime, passes its result to `on_done`, and then resumes frame processing. An error closes the
+/// connection.
 pub(crate) fn step<T: Send + 'static>(
     connection: &Connection,
     frame: &Frame<'_>,

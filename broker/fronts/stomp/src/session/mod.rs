@@ -1,4 +1,4 @@
-//! A client's transactions and destinations.
+//! A client's state: destinations, queues, exchanges and transactions.
 
 pub(crate) mod client;
 pub(crate) mod destination;

@@ -1,4 +1,4 @@
-//! Queues by their names: what stands behind each is looked up once for a connection, or made.
+//! Resolves queue names to streams, creating the queues if needed. Results are cached per connection.
 
 use mainstem_core::Conn;
 use mainstem_queues::{Arguments, Life, QueueError, Wish};
@@ -10,7 +10,7 @@ use crate::connection::dispatch::{Step, Then};
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
 
-/// Queues that a connection remembers; those beyond are looked up again.
+/// Maximum number of cached queues per connection. A full cache is cleared.
 const MAX_KNOWN: usize = 1_024;
 
 /// A boolean header. Python clients write `True` and `False`.
@@ -57,7 +57,8 @@ pub(crate) fn check_subscription(
         .map_err(|error| refusal(error, frame, wish))
 }
 
-/// The stream of a queue that a SUBSCRIBE reads. `None`: as with [`find`].
+/// Returns the stream of the queue that a SUBSCRIBE consumes, after checking permissions and exclusivity. `None` as for
+/// [`find`].
 pub(crate) fn readable(
     connection: &Connection,
     conn: &Conn,
@@ -80,7 +81,7 @@ pub(crate) fn readable(
     Ok(Some(stream))
 }
 
-/// The stream of a queue. `None`: it is being looked up, and the frame has to wait.
+/// Returns a queue's stream. `None`: a lookup is pending, and the frame must be retried.
 pub(crate) fn find(
     connection: &Connection,
     frame: &Frame<'_>,
@@ -89,9 +90,9 @@ pub(crate) fn find(
     wish.arguments = Arguments::of_headers(frame.headers.iter())?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let known = connection.with_client(|client| match client.queues.get(&wish) {
-        // It may have been deleted since.
+        // The queue may have been deleted since it was cached.
         Some(Ok(stream)) => store.streams.by_id(stream.id()).map(Ok),
-        // The next frame may have better luck.
+        // Report a cached error only once, so that the next frame retries the lookup.
         Some(Err(_)) => client.queues.remove(&wish),
         None => None,
     });

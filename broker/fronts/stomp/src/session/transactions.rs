@@ -1,4 +1,4 @@
-//! BEGIN, COMMIT and ABORT. What a transaction holds waits here, and is done in its order when it is committed.
+//! BEGIN, COMMIT and ABORT. A transaction's operations are buffered here, and executed in order on commit.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -13,9 +13,9 @@ use crate::consume::acks::{self, Answer};
 use crate::error::Refusal;
 use crate::publish::send::{self, Message};
 
-/// Open transactions of a connection.
+/// Maximum number of open transactions per connection.
 const MAX_OPEN: usize = 256;
-/// What one act takes besides its message, about.
+/// Approximate memory of one operation, excluding its message.
 const ACT_BYTES: usize = 128;
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Act {
         }
     }
 
-    /// Answers of streams that it is done with.
+    /// Returns the number of outcomes that the operation waits for.
     fn parts(&self) -> usize {
         match self {
             Self::Send(message, ..) => message.parts(),
@@ -68,7 +68,7 @@ pub(crate) fn begin(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>)
         .map_or_else(|| Ok(done(connection, conn, frame)), Err)
 }
 
-/// A message for later.
+/// Buffers a SEND in transaction `name`.
 pub(crate) fn send(
     connection: &Connection,
     name: &str,
@@ -83,7 +83,7 @@ pub(crate) fn send(
     )
 }
 
-/// An acknowledgement for later.
+/// Buffers an ACK or NACK in transaction `name`.
 pub(crate) fn answer(connection: &Connection, name: &str, answer: Answer) -> Result<(), Refusal> {
     add(connection, name, Act::Answer(answer))
 }
@@ -114,7 +114,7 @@ fn take(connection: &Connection, name: &str) -> Result<Vec<Act>, Refusal> {
     acts.flatten().ok_or_else(|| unknown(name))
 }
 
-/// Does all of it. The receipt comes when streams have all that is for them.
+/// Executes the transaction's operations. The receipt is sent once all of them are stored.
 pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
     let acts = take(connection, &frame.require("transaction")?)?;
     // The configuration may have been reloaded since the sends.

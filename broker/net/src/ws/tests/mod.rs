@@ -5,7 +5,7 @@ use super::*;
 
 const MASK: [u8; 4] = [0x11, 0x22, 0x33, 0x44];
 
-/// A client's frame.
+/// Builds a masked client frame.
 fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mut wire = Vec::new();
     frame::write_header(first, payload.len(), &mut wire);
@@ -365,7 +365,7 @@ fn a_bomb_is_inflated_in_bounded_steps_and_stopped_at_the_message_bound() {
     assert_eq!((error.code, total), (status::TOO_BIG, 32 << 20));
 }
 
-/// Splits what a server wrote into frames.
+/// Splits server output into frames.
 fn server_frames(mut wire: &[u8]) -> Vec<(u8, &[u8])> {
     let mut frames = Vec::new();
     while !wire.is_empty() {
@@ -379,7 +379,7 @@ fn server_frames(mut wire: &[u8]) -> Vec<(u8, &[u8])> {
     frames
 }
 
-/// Turns a server's frames into a client's.
+/// Re-encodes server frames as masked client frames.
 fn as_client(wire: &[u8]) -> Vec<u8> {
     server_frames(wire)
         .into_iter()

@@ -1,4 +1,4 @@
-//! Whatever is sent arrives, however it is cut.
+//! Property tests: decoding is independent of how the input is split.
 
 use proptest::prelude::*;
 

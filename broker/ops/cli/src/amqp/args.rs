@@ -218,7 +218,7 @@ fn header(text: &str) -> Result<(String, String), String> {
     pair(text).map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
 
-/// Numbers, true and false are what they look like; all else is text.
+/// Parses `NAME=VALUE`. Integers, `true` and `false` keep their JSON types; any other value is a string.
 fn argument(text: &str) -> Result<(String, Value), String> {
     let (name, value) = pair(text)?;
     let read = match value.parse::<i64>() {

@@ -14,7 +14,7 @@ use super::args::{Definitions, DefinitionsVerb};
 use crate::import::rabbitmq::{self, DEFAULT_VHOST, items, vhost_of};
 use crate::{Server, tame};
 
-/// What is made, in this order, and by which request.
+/// Each kind of definition with the request that creates it, in import order.
 const KINDS: [(&str, &str); 4] = [
     ("policies", "POLICY.SET"),
     ("exchanges", "EXCHANGE.DECLARE"),
@@ -45,7 +45,7 @@ impl Server {
         }
     }
 
-    /// Makes all that can be made, and says what can not.
+    /// Imports as many definitions as possible, and reports those that fail.
     async fn import(&self, definitions: &Value, account: Option<&str>, vhost: Option<&str>) -> Result<()> {
         if definitions["permissions"].is_null()
             && definitions["vhosts"].is_null()
@@ -136,7 +136,7 @@ impl Server {
         let queues = self.all_of("QUEUE.LIST", account, json!({}), "queues").await?;
         let queues = queues
             .into_iter()
-            // They go with their connections.
+            // Exclusive queues are deleted with their connections, so they are not exported.
             .filter(|queue| queue["exclusive"] != true)
             .map(|queue| of_vhost(&queue, vhost, &["name", "durable", "auto_delete", "arguments"]));
         let exchanges = self.ask_amqp("EXCHANGE.LIST", account, json!({})).await?;
@@ -248,7 +248,7 @@ fn read(file: Option<&Path>) -> Result<String> {
     }
 }
 
-/// These fields of an item, and its virtual host.
+/// Copies `fields` from `item` and adds a `vhost` field.
 fn of_vhost(item: &Value, vhost: &str, fields: &[&str]) -> Value {
     let fields = fields
         .iter()
@@ -257,7 +257,7 @@ fn of_vhost(item: &Value, vhost: &str, fields: &[&str]) -> Value {
     Value::Object(fields.chain([vhost]).collect())
 }
 
-/// It is there in each virtual host.
+/// Whether the item exists implicitly in every virtual host.
 fn is_predeclared(kind: &str, item: &Value) -> bool {
     let name = item["name"].as_str().unwrap_or_default();
     match kind {

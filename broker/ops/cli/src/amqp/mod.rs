@@ -12,11 +12,11 @@ use serde_json::{Map, Value, json};
 
 use super::{Server, tame};
 
-/// Where the broker takes such requests.
+/// Subject prefix of the broker's admin requests for queues and exchanges.
 const PREFIX: &str = "$JS.API.AMQP.";
 
 impl Server {
-    /// What the broker answers; `account` as it was named.
+    /// Sends an admin request and returns the response's `data`. `account` is the value of `--account`.
     async fn ask_amqp(&self, verb: &str, account: Option<&str>, mut question: Value) -> Result<Value> {
         question["account"] = json!(account);
         let answers = self.ask_desk((PREFIX, verb), &question, Some(1)).await?;
@@ -24,7 +24,7 @@ impl Server {
         Ok(answer["data"].clone())
     }
 
-    /// All items of a list, page by page.
+    /// Fetches every page of a list, and concatenates their `items` arrays.
     async fn all_of(
         &self,
         verb: &str,
@@ -50,14 +50,14 @@ fn table(arguments: Vec<(String, Value)>) -> Value {
     Value::Object(arguments.into_iter().collect::<Map<_, _>>())
 }
 
-/// Arguments in one cell.
+/// Formats arguments as `name=value` pairs for a table cell.
 fn cell(arguments: &Value) -> String {
     let arguments = arguments.as_object().into_iter().flatten();
     let pairs = arguments.map(|(name, value)| format!("{}={}", tame::text(name), tame::cell(value)));
     pairs.collect::<Vec<_>>().join(", ")
 }
 
-/// A flag as people read it.
+/// Lists the flags among `names` that are set in `item`, separated by commas.
 fn flags(item: &Value, names: &[&str]) -> String {
     let set = names.iter().filter(|name| item[**name] == true);
     let set = set.map(|name| name.replace('_', "-"));

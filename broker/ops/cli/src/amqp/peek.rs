@@ -69,8 +69,8 @@ impl Server {
         Ok(())
     }
 
-    /// Reads the queue's stream instead. Such a leader does not report which of the delivered messages were requeued, so they are
-    /// shown only if no client holds a message.
+    /// Fallback for a leader that does not support peek: reads the queue's stream directly. Such a leader does not report which
+    /// delivered messages were requeued, so they are shown only if no message is unacknowledged.
     async fn peek_at_older_leader(&self, queue: &str, consumer: &Info, count: usize) -> Result<()> {
         let stream = stream_of(queue);
         let info = self.ask(&format!("STREAM.INFO.{stream}"), &json!({})).await?;

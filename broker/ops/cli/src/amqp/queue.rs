@@ -16,7 +16,7 @@ use crate::desk::print_json;
 use crate::message::{Delivery, Stored, put_headers, put_text_and_bytes};
 use crate::{Server, confirm, print, tame};
 
-/// How long it may take until a queue that has messages hands some out.
+/// Maximum wait for a queue to deliver its ready messages.
 const SILENCE: Duration = Duration::from_secs(1);
 
 impl Server {
@@ -90,7 +90,8 @@ impl Server {
         }
     }
 
-    /// Runs a command that uses JetStream, which always acts on the user's own account, unless `--account` names another.
+    /// Runs a command that uses JetStream, which always acts on the user's own account. Fails if `--account` names another
+    /// account.
     async fn in_own_account(
         &self,
         account: Option<&str>,
@@ -116,7 +117,7 @@ impl Server {
         }
         let row = |queue: &Value| -> Vec<String> {
             let counts = ["messages_ready", "messages_unacknowledged", "consumers"];
-            // Nobody leads it now.
+            // The counts are null while the queue has no leader.
             let counts = counts.map(|count| match &queue[count] {
                 Value::Null => "?".to_owned(),
                 count => count.to_string(),
@@ -181,18 +182,18 @@ impl Server {
         let mut batch = batch.messages().await?;
         let unknown = |error| anyhow::anyhow!("message acknowledgement was not confirmed: {error}");
         while let Some(message) = batch.next().await {
-            // The client's own error type is not one that anyhow takes.
+            // The NATS client's error type does not convert to `anyhow::Error`.
             let message = message.map_err(|error| anyhow::anyhow!("{error}"))?;
             let delivery = Delivery::of(&message)?;
             self.print_queued(&delivery.message, delivery.redelivered)?;
-            // Now: when the batch is over they are others'.
+            // Acknowledge immediately: once the fetch ends, unacknowledged messages are redelivered to other consumers.
             message.ack().await.map_err(unknown)?;
         }
         ensure!(
             !self.disconnects.has_changed().unwrap_or_default(),
             "the connection failed, or a message has a header that is not UTF-8: `queue get` without --ack shows it"
         );
-        // What it counts as acknowledged is on disk.
+        // The consumer info request returns only after the acknowledgements are on disk.
         let info = consumer.get_info().await;
         info.map(drop)
             .with_context(|| format!("acknowledgement of messages from {shown} was not confirmed"))

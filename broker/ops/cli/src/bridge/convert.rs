@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
 
-/// Prints the section, and on standard error whatever it leaves out.
+/// Prints the `bridges` section, with warnings on standard error for anything that is not converted.
 pub(crate) fn run(files: &[PathBuf]) -> Result<Exit, Failure> {
     let mut converter = Converter::default();
     let invalid = |error: anyhow::Error| Failure::new(Exit::Config, format!("{error:#}"));
@@ -29,7 +29,7 @@ pub(crate) fn run(files: &[PathBuf]) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// What is lost of an option, if anything.
+/// A warning for an option that cannot be converted exactly.
 type Caveat = Option<&'static str>;
 type Keys = BTreeMap<&'static str, Value>;
 

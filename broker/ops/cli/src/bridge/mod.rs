@@ -21,7 +21,7 @@ impl Server {
     }
 }
 
-/// Each bridge as the node that runs it knows it.
+/// Merges the nodes' responses into one entry per bridge, preferring the node that runs it.
 fn gather(answers: &[Value]) -> Vec<Value> {
     let mut known: BTreeMap<String, Value> = BTreeMap::new();
     for answer in answers {
@@ -41,7 +41,7 @@ fn gather(answers: &[Value]) -> Vec<Value> {
     known.into_values().collect()
 }
 
-/// Why the bridge is disconnected, or else what does not pass.
+/// Returns the bridge's connection error or, if there is none, its stalled directions and refused filters.
 fn problems(bridge: &Value) -> String {
     let stalled = ["in", "out"]
         .into_iter()

@@ -1,4 +1,4 @@
-//! JetStream requests whose error codes matter.
+//! JetStream API requests that preserve the response's error code.
 
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
@@ -65,7 +65,7 @@ pub(super) async fn find(server: &Server, stream: &str) -> Result<Option<Value>>
     }
 }
 
-/// An import request without messages.
+/// Sends a `STREAM.IMPORT` request that has only the header line `head`, and no messages.
 pub(super) async fn import(server: &Server, stream: &str, head: &Value) -> Result<()> {
     let body = format!("{head}\n").into_bytes();
     send(server, &format!("STREAM.IMPORT.{stream}"), body)
@@ -73,7 +73,7 @@ pub(super) async fn import(server: &Server, stream: &str, head: &Value) -> Resul
         .map(drop)
 }
 
-/// All pages of a list.
+/// Fetches all pages of a list.
 pub(super) async fn list(server: &Server, subject: &str, field: &str) -> Result<Vec<Value>> {
     let mut all = Vec::new();
     loop {

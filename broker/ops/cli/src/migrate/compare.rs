@@ -16,7 +16,7 @@ const NOT_A_COPY: &str = "the target has a different stream of this name, or one
 
 enum Pair {
     Same(Message),
-    /// The original's message, and what is wrong with the copy's.
+    /// The original's message, and a description of how the copy's differs.
     Different(Message, &'static str),
     Missing(Message),
     /// The sequence of a message that only the copy has.
@@ -80,7 +80,7 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    /// Whether the message has reached `max_age` on the target, or has left the original since it was read.
+    /// Whether the message has reached `max_age` on the target, or was deleted from the original since it was read.
     async fn has_left(&mut self, message: &Message) -> Result<bool> {
         let task = self.task;
         if self.max_age_ns > 0 {
@@ -110,8 +110,8 @@ fn difference(original: &Message, copy: &Message) -> Option<&'static str> {
     .find_map(|(is_same, what)| (!is_same).then_some(what))
 }
 
-/// Compares the messages of an incomplete copy after `after`, and removes those that the original has lost, such as the acknowledged
-/// jobs of a work queue. Passes the others to `visit` in order, and returns their number.
+/// Compares an incomplete copy with the original, starting after sequence `after`. Deletes messages that the original no longer
+/// has, such as acknowledged work queue messages. Passes the others to `visit` in order, and returns their count.
 pub(super) async fn reconcile(
     task: &Task<'_>,
     config: &Value,
@@ -160,7 +160,7 @@ pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Val
     let is_same_end = is_same("last_seq") && (state["messages"] == 0 || is_same("last_ts"));
     let may_be_consumed = is_same_end && config["retention"] != "limits";
     let [mut same, mut consumed, mut generated, mut extra] = [0_u64; 4];
-    // Since the migration, each server may have added messages of its own. No copied message follows those.
+    // Since the migration, each server may have generated messages of its own. No copied message can follow those.
     let mut first_generated = None;
     let mut pairs = Pairs::new(task, config, 0, last_seq);
     while let Some(pair) = pairs.next().await? {

@@ -11,14 +11,14 @@ pub(super) async fn list(server: &Server, stream: &str) -> Result<Vec<Value>> {
     api::list(server, &format!("CONSUMER.LIST.{stream}"), "consumers").await
 }
 
-/// The stream that a consumer copies messages for.
+/// The name of the mirror or sourcing stream that this consumer feeds, if any.
 fn holder(consumer: &Value) -> Option<&str> {
     ["_nats.src.stream", "_nats.mirror.stream", "mainstem.held_for"]
         .into_iter()
         .find_map(|key| consumer["config"]["metadata"][key].as_str())
 }
 
-/// Whether it belongs to a client. The target makes its own consumers for mirrors and sources.
+/// Whether the consumer belongs to a client. The target creates its own consumers for mirrors and sources.
 fn is_ordinary(consumer: &&Value) -> bool {
     let config = &consumer["config"];
     config["sourcing"] != true
@@ -26,7 +26,7 @@ fn is_ordinary(consumer: &&Value) -> bool {
         && config["metadata"]["mainstem.held_for"].is_null()
 }
 
-/// The sequences up to which everything is acknowledged.
+/// The consumer's ack floor: the stream and consumer sequences up to which everything is acknowledged.
 fn floor(consumer: &Value) -> &Value {
     if number(&consumer["num_ack_pending"]) == 0 {
         &consumer["delivered"]
@@ -39,7 +39,7 @@ pub(super) fn floor_seq(consumer: &Value) -> u64 {
     number(&floor(consumer)["stream_seq"])
 }
 
-/// A consumer as `STREAM.IMPORT` takes it, for a copy that ends at `last_seq`.
+/// Encodes a consumer for `STREAM.IMPORT`, for a copy that ends at `last_seq`.
 fn encode(consumer: &Value, last_seq: u64) -> Value {
     let mut config = consumer["config"].clone();
     config["name"] = consumer["name"].clone();
@@ -52,7 +52,7 @@ fn encode(consumer: &Value, last_seq: u64) -> Value {
     })
 }
 
-/// Gives the copy the original's consumers and no others. Returns notes on what could not be carried over.
+/// Makes the copy's consumers match the original's. Returns notes on state that could not be migrated.
 pub(super) async fn copy(
     task: &Task<'_>,
     config: &Value,
@@ -60,8 +60,8 @@ pub(super) async fn copy(
     last_seq: u64,
 ) -> Result<Vec<String>> {
     let mut notes = Vec::new();
-    // Deleting a consumer of an interest stream removes what no other one needs, so the others must be there first. In a work queue,
-    // an obsolete consumer would conflict with its successor.
+    // On an interest stream, deleting a consumer removes the messages that no other consumer needs, so import before deleting.
+    // On a work queue, delete first: an obsolete consumer would conflict with its replacement.
     let is_interest = config["retention"] == "interest";
     if !is_interest {
         delete_obsolete(task, consumers).await?;
@@ -93,7 +93,7 @@ pub(super) async fn copy(
     Ok(notes)
 }
 
-/// Imports this stream's holds into those of its origins that were completed before the target had this stream.
+/// Imports this stream's holds into its upstream streams whose copies were completed before this stream existed on the target.
 pub(super) async fn copy_holds_in_origins(task: &Task<'_>, config: &Value) -> Result<()> {
     for source in items(&config["sources"]).iter().chain([&config["mirror"]]) {
         let Some(name) = source["name"].as_str() else {
@@ -117,7 +117,8 @@ pub(super) async fn copy_holds_in_origins(task: &Task<'_>, config: &Value) -> Re
     Ok(())
 }
 
-/// The lowest floor comes first, and so applies if two consumers match one source.
+/// Returns the consumers that feed mirrors and sources, lowest ack floor first, so that the lowest applies if two match one
+/// source.
 fn holds(consumers: &[Value]) -> Vec<&Value> {
     let mut holds: Vec<_> = consumers
         .iter()
@@ -127,7 +128,7 @@ fn holds(consumers: &[Value]) -> Vec<&Value> {
     holds
 }
 
-/// Returns whether the target has the mirror or source.
+/// Imports one hold. Returns `false` if the target lacks the mirror or sourcing stream that it feeds.
 async fn import_hold(target: &Server, stream: &str, hold: &Value, last_seq: u64) -> Result<bool> {
     let Some(holder) = holder(hold) else {
         return Ok(false);
@@ -157,11 +158,11 @@ async fn delete_obsolete(task: &Task<'_>, consumers: &[Value]) -> Result<()> {
 /// Fails if a client has acknowledged messages since `copied` was listed: it would get them again from the copy.
 pub(super) async fn check_stopped(task: &Task<'_>, copied: &[Value], last_seq: u64) -> Result<()> {
     for now in list(task.origin, task.stream).await?.iter().filter(is_ordinary) {
-        // A mirror or source acknowledges for such a consumer, and has a position of its own.
+        // A mirror or source acknowledges on behalf of a flow-control consumer, and tracks its own position.
         if now["config"]["ack_policy"] == "flow_control" {
             continue;
         }
-        // A floor can also pass deleted messages, without a delivery.
+        // The ack floor can also advance past deleted messages without any delivery.
         let has_moved = |before: &Value| {
             floor_seq(now).min(last_seq) > floor_seq(before)
                 && floor(now)["consumer_seq"] != floor(before)["consumer_seq"]

@@ -1,4 +1,5 @@
-//! What reaches an original during the last run. Publishers must have stopped, but the server also writes to streams itself.
+//! Handles messages that reach the original stream during the final run. Publishers must have stopped, but the server also
+//! generates messages itself.
 
 use anyhow::{Result, ensure};
 use mainstem_record::headers::value;
@@ -13,11 +14,11 @@ use super::stream::Task;
 /// The subject on which the server records API requests, including those of the migration.
 const AUDIT_SUBJECT: &str = "$JS.EVENT.ADVISORY.API";
 
-/// Messages that the server has written.
+/// Server-generated messages that the original stored after the snapshot.
 pub(super) struct Growth {
-    /// The original's state with them.
+    /// The original's state, including these messages.
     pub(super) state: Value,
-    /// More of these are certain to follow, so the copy cannot catch up.
+    /// The stream captures advisories. More will follow, so the copy cannot catch up.
     pub(super) has_advisories: bool,
 }
 
@@ -26,23 +27,25 @@ pub(super) fn captures_audit(config: &Value) -> bool {
     filters.any(|filter| overlap(text(filter), AUDIT_SUBJECT))
 }
 
-/// Whether the message is an advisory or an API request. An advisory's payload tells even after a subject transform.
+/// Whether the message is an advisory or an API request. Advisories are recognized by payload, which a subject transform does
+/// not change.
 fn is_advisory(message: &Message) -> Result<bool> {
     let body: Value = serde_json::from_slice(&message.payload()?).unwrap_or_default();
     Ok(message.subject.starts_with("$JS.API.") || text(&body["type"]).starts_with("io.nats."))
 }
 
-/// Whether the headers are those of a schedule's copy or a delete marker.
+/// Whether the headers mark a message produced by a schedule, or a delete marker.
 fn is_timed(headers: &[u8]) -> bool {
     value(headers, SCHEDULER).is_some() || value(headers, "Nats-Marker-Reason").is_some()
 }
 
-/// Whether a server stores such a message although no application runs.
+/// Whether the server generates this message itself, without any client publishing.
 pub(super) fn is_generated(message: &Message) -> Result<bool> {
     Ok(is_timed(&message.headers()?) || is_advisory(message)?)
 }
 
-/// Examines what the original has stored after `last_seq`, and removes from the copy what those messages have replaced.
+/// Examines the messages that the original stored after `last_seq`, and purges the messages that they replace from the copy.
+/// Fails if a client published any.
 pub(super) async fn examine(task: &Task<'_>, config: &Value, last_seq: u64) -> Result<Option<Growth>> {
     let state = api::info(task.origin, task.stream).await?["state"].take();
     let end = number(&state["last_seq"]);

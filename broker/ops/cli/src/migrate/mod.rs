@@ -84,7 +84,7 @@ pub struct Nats {
 }
 
 impl Nats {
-    /// The target's credentials are never sent to the origin.
+    /// Connection options for the origin server. They never include the target's credentials.
     fn client(self, timeout: u64) -> Client {
         Client {
             server: self.url,
@@ -160,7 +160,8 @@ impl Server {
     }
 }
 
-/// The streams to copy, each before those that it mirrors or sources, so that no copy is ahead of its origin's copy.
+/// Returns the streams to copy. A mirror or sourcing stream comes before its upstream streams, so that its copy is never ahead
+/// of theirs.
 async fn plan(origin: &Server, wanted: &[String]) -> Result<Vec<String>> {
     let mut waiting = BTreeMap::new();
     let mut infos = Vec::new();
@@ -188,7 +189,7 @@ async fn plan(origin: &Server, wanted: &[String]) -> Result<Vec<String>> {
         );
     }
     let mut names = Vec::new();
-    // Streams may source each other under different filters. Then any of them goes first.
+    // Streams can source each other in a cycle, with different filters. Break such a cycle at any stream.
     while let Some(&first) = waiting.keys().next_back() {
         let ready = waiting
             .iter()

@@ -49,10 +49,10 @@ impl Message {
 pub(super) struct Reader<'a> {
     server: &'a Server,
     stream: &'a str,
-    /// Sequences up to this one have been requested.
+    /// Highest sequence requested so far.
     done: u64,
     last_seq: u64,
-    /// Gets in flight.
+    /// Number of concurrent get requests.
     window: usize,
     max_window: usize,
     buffer: VecDeque<Message>,
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         Ok(self.buffer.pop_front())
     }
 
-    /// The messages of one window; none at the end.
+    /// Returns the messages of the next window; empty at the end of the range.
     pub(super) async fn next_window(&mut self) -> Result<VecDeque<Message>> {
         self.peek().await?;
         Ok(std::mem::take(&mut self.buffer))
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
     async fn fill(&mut self) -> Result<()> {
         let last_seq = self.last_seq;
         let end = last_seq.min(self.done.saturating_add(self.window as u64));
-        // The last get jumps over a gap of any width.
+        // The last get asks for the next existing message, which skips a gap of any size.
         let gets = (self.done + 1..=end).map(|seq| get(self.server, self.stream, seq, seq == end));
         let found = try_join_all(gets).await?;
         self.done = found

@@ -1,4 +1,5 @@
-//! The deadlines of repeating schedules. nats-server does not report them, but each copy of a schedule names the next one.
+//! Migrates the deadlines of repeating schedules. nats-server does not report them, but each message that a schedule produces
+//! carries the next deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,15 +17,15 @@ const SCHEDULES_PER_REQUEST: usize = 256;
 /// nats-server stores a firing up to 250 ms after its deadline.
 const FIRING_DELAY: Duration = Duration::from_secs(1);
 
-/// By subject: the schedule's sequence, and the time that its latest copy names.
+/// Repeating schedules by subject: the schedule's sequence, and the next deadline according to its latest firing.
 #[derive(Default)]
 pub(super) struct Schedules(BTreeMap<Vec<u8>, (u64, Option<String>)>);
 
 impl Schedules {
-    /// Takes the stream's messages in order.
+    /// Records a message. Call it for each of the stream's messages, in order.
     pub(super) fn observe(&mut self, message: &Message) -> Result<()> {
         let headers = message.headers()?;
-        // The deadline of a single firing is in its header.
+        // A one-shot (`@at`) schedule has its deadline in its own header, so it needs no tracking.
         if value(&headers, SCHEDULE).is_some_and(|pattern| !pattern.starts_with(b"@at ")) {
             self.0.insert(message.subject.clone().into(), (message.seq, None));
         } else if let Some((_, next)) = value(&headers, SCHEDULER).and_then(|subject| self.0.get_mut(subject))

@@ -1,10 +1,10 @@
-//! The positions of a stream's sources. nats-server does not report them, so they are derived from three things:
+//! Recovers the positions of a stream's sources. nats-server does not report them, so they are derived from:
 //!
-//! - The header of a source's last stored message. Its position is at least that.
-//! - The sequences that were deleted after that message. It has copied at most as many further messages.
-//! - Its lag, which tells how many messages it has not copied.
+//! - The header of the source's last stored message, which gives a lower bound.
+//! - The number of sequences deleted after that message, which limits how many more messages it can have copied.
+//! - The source's lag: the number of messages that it has not copied.
 //!
-//! Where these leave doubt, a message is copied again rather than skipped, and a note says so.
+//! If the position remains ambiguous, a message is copied again rather than skipped, and a note reports this.
 
 use std::time::Duration;
 
@@ -19,15 +19,15 @@ use super::consumers;
 use super::reader::{Message, Reader};
 use super::stream::{Migration, Snapshot, Task};
 
-/// A source whose message was refused tries again after about 2 s, and only then updates its lag.
+/// Wait before reading a source's lag. After a refused message, a source retries in about 2 s and only then updates its lag.
 const SETTLE_TIME: Duration = Duration::from_secs(4);
-/// A source that works hears from its origin every second.
+/// A source counts as active if its origin contacted it within this time. Heartbeats arrive every second.
 const ACTIVE_NS: u64 = 3_000_000_000;
-/// The lag of nats-server leaves out the message that was refused, and one more.
+/// The lag that nats-server reports omits the refused message and one more.
 const UNREPORTED_LAG: u64 = 2;
-/// How far the clocks of the origin's nodes may differ.
+/// Maximum assumed clock skew between the origin's nodes.
 const SKEW_NS: u64 = 1_000_000_000;
-/// At least what a stream counts for a message and its source header, besides the names in it.
+/// Upper bound on the bytes that a stream charges for a message and its source header, excluding the names in the header.
 const MESSAGE_OVERHEAD: usize = 96;
 
 /// A source's last stored message.
@@ -36,13 +36,13 @@ struct Stored {
     /// Its sequence in the source.
     source_seq: u64,
     time_ns: u64,
-    /// The stream's deleted sequences before it.
+    /// Number of deleted sequences before it in the destination stream.
     deleted_before: u64,
 }
 
 struct Source<'a> {
     config: &'a Value,
-    /// Its filters and their destinations, as its header shows them.
+    /// The source's filters and transform destinations, formatted as in the `Nats-Stream-Source` header.
     selection: String,
     stored: Stored,
 }
@@ -93,7 +93,7 @@ impl<'a> Sources<'a> {
         self.sources.is_empty()
     }
 
-    /// Takes all of the stream's messages in order.
+    /// Records a message. Call it for each of the stream's messages, in order.
     pub(super) fn observe(&mut self, message: &Message) -> Result<()> {
         self.messages += 1;
         let headers = message.headers()?;
@@ -118,7 +118,7 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
-    /// The positions as `STREAM.IMPORT` takes them. They are valid only if the stream does not grow until they are known.
+    /// Computes the source positions for `STREAM.IMPORT`. They are valid only if the stream does not grow meanwhile.
     pub(super) async fn positions(
         &self,
         migration: &Migration<'_>,
@@ -150,7 +150,7 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// The messages of an origin that a source selects, after its last stored one.
+/// Iterates over the upstream messages that match a source's filters and follow its last stored message.
 struct Candidates<'a> {
     reader: Reader<'a>,
     filters: Filters,
@@ -177,12 +177,13 @@ struct Search<'a> {
     source: &'a Source<'a>,
     destination: &'a Snapshot,
     origin: &'a Snapshot,
-    /// The destination's deleted sequences after the source's last stored message.
+    /// Number of destination sequences deleted after the source's last stored message.
     deleted: u64,
 }
 
 impl Search<'_> {
-    /// The message's sequence and time. `None` leaves the position that the target has taken from the headers.
+    /// Returns the sequence and time of the last copied message. With `None`, the target keeps the position that it derived from
+    /// the headers.
     async fn run(&self, notes: &mut Vec<String>) -> Result<Option<(u64, String)>> {
         let mut left = 0_u64;
         let mut candidates = self.candidates().await?;
@@ -215,7 +216,8 @@ impl Search<'_> {
             }
             notes.push(note);
         }
-        // The header has the time of the destination's node, which may be before that of the origin's.
+        // The stored message's time comes from the destination's node, whose clock may be behind the upstream node's. So use the
+        // upstream's last timestamp.
         let is_header_last =
             self.source.stored.source_seq > 0 && !self.is_recreated() && (left == 0 || deleted == 0);
         let last_time = text(&self.origin.info["state"]["last_ts"]);
@@ -257,7 +259,7 @@ impl Search<'_> {
         })
     }
 
-    /// The lag once the source has had time to act on both snapshots. `None` if it is not working.
+    /// Returns the source's lag, after waiting for it to reflect both snapshots. `None` if the source is inactive or failing.
     async fn lag(&self) -> Result<Option<u64>> {
         tokio::time::sleep_until(self.destination.taken.max(self.origin.taken) + SETTLE_TIME).await;
         let config = self.source.config;
@@ -275,7 +277,8 @@ impl Search<'_> {
         Ok(lags.and_then(|lags| lags.into_iter().max()))
     }
 
-    /// `left` counts the candidates from this one on, and `deleted` the destination's sequences that they may have had.
+    /// Whether the source has certainly copied `message`. `left` is the number of candidates from this one on; `deleted` is the
+    /// number of deleted destination sequences that they may have occupied.
     async fn was_copied(&self, message: &Message, lag: u64, left: u64, deleted: u64) -> Result<bool> {
         let last_stored_ns = nanos(text(&self.destination.info["state"]["last_ts"]));
         if message.time_ns() > last_stored_ns.saturating_add(SKEW_NS) {
@@ -287,11 +290,11 @@ impl Search<'_> {
         }
         // A duplicate is skipped without taking a sequence.
         let is_explained = deleted > 0 || value(&message.headers()?, "Nats-Msg-Id").is_some();
-        // Without a lag, only a refusal can have kept the message out.
+        // With zero lag, the message is uncopied only if the destination refused it.
         Ok(is_explained && lag == 0 && !self.may_be_refused(message).await?)
     }
 
-    /// Whether the destination's limits, as of its snapshot, may have no room for the message.
+    /// Whether the destination's limits, as of its snapshot, may have refused the message.
     async fn may_be_refused(&self, message: &Message) -> Result<bool> {
         let config = &self.destination.info["config"];
         let state = &self.destination.info["state"];
@@ -327,7 +330,7 @@ impl Search<'_> {
             &request,
         )
         .await?;
-        // A message that was removed since the snapshot may have made room only now.
+        // If the message count changed since the snapshot, the subject may have been full then.
         let has_changed = info["state"]["messages"] != state["messages"];
         Ok(has_changed
             || exceeds(

@@ -30,7 +30,7 @@ pub(super) struct Summary {
     messages: u64,
     last_seq: u64,
     consumers: u64,
-    /// What is not copied, or is not known exactly.
+    /// Notes on state that was not copied or is only approximate.
     pub(super) notes: Vec<String>,
 }
 
@@ -67,12 +67,12 @@ impl fmt::Display for Summary {
     }
 }
 
-/// One stream, on both servers.
+/// The migration of one stream from the origin server to the target.
 pub(super) struct Task<'a> {
     pub(super) origin: &'a Server,
     pub(super) target: &'a Server,
     pub(super) stream: &'a str,
-    /// Gets in flight.
+    /// Maximum number of concurrent get requests.
     pub(super) max_window: usize,
     label: String,
 }
@@ -95,7 +95,7 @@ impl<'a> Task<'a> {
                 Err(error) if api::is_transient(&error) => self.print("no response; retrying"),
                 result => return result,
             }
-            // Too many large responses at once may be what broke the connection.
+            // Too many concurrent large responses may have broken the connection, so halve the window.
             self.max_window = self.max_window.div_ceil(2);
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -115,7 +115,7 @@ impl<'a> Task<'a> {
     }
 }
 
-/// An original's info when its turn came. The run copies it up to that last sequence.
+/// The original's stream info when its copy started. This run copies up to its last sequence.
 #[derive(Clone)]
 pub(super) struct Snapshot {
     pub(super) info: Value,
@@ -131,12 +131,12 @@ impl Snapshot {
     }
 }
 
-/// A stream whose messages are copied.
+/// A stream whose messages have been copied, but whose copy is not yet finished.
 pub(super) struct Staged {
     snapshot: Snapshot,
     /// The configuration of the complete copy.
     config: Value,
-    /// The last sequence that the copy had before.
+    /// The copy's last sequence before this run.
     resumed_after: u64,
     notes: Vec<String>,
 }
@@ -151,7 +151,7 @@ pub(super) fn is_complete(copy: &Value) -> bool {
 }
 
 impl Migration<'_> {
-    /// This run's snapshot of an original, or else its state now. `None` if it does not exist.
+    /// Returns this run's snapshot of an original stream, or else its current state. `None` if it does not exist.
     pub(super) async fn snapshot(&self, origin: &Server, stream: &str) -> Result<Option<Snapshot>> {
         match self.snapshots.get(stream) {
             Some(snapshot) => Ok(Some(snapshot.clone())),
@@ -195,7 +195,7 @@ impl Migration<'_> {
         }
         let last_seq = number(&snapshot.info["state"]["last_seq"]);
         let mut notes = staged.notes.clone();
-        // Before the comparison, which then removes whatever these consumers have acknowledged.
+        // Copy consumers before the comparison, which then removes the messages that they have acknowledged.
         let consumers = consumers::list(task.origin, name).await?;
         let consumer_notes = consumers::copy(task, config, &consumers, last_seq).await?;
         let mut schedules = Schedules::default();
@@ -234,7 +234,8 @@ impl Migration<'_> {
         Ok(Summary::new(name, "complete", &copy, notes))
     }
 
-    /// Compares the incomplete copy, and shows its messages to `schedules` and `sources`. Returns a note if some are unreadable.
+    /// Compares the incomplete copy with the original, and passes its messages to `schedules` and `sources`. Returns a note if
+    /// some are unreadable.
     async fn compare(
         &self,
         task: &Task<'_>,
@@ -265,7 +266,7 @@ impl Migration<'_> {
             Ok(())
         })
         .await?;
-        // nats-server answers a get for a damaged message as for a deleted one.
+        // nats-server reports a damaged message as deleted, so compare the message counts.
         let now = api::info(task.origin, task.stream).await?["state"].take();
         let added = number(&now["last_seq"]).saturating_sub(last_seq);
         let unread = number(&now["messages"]).saturating_sub(compared + added);
@@ -274,7 +275,7 @@ impl Migration<'_> {
         }))
     }
 
-    /// The configuration without what refers to the origin's cluster.
+    /// Returns the original's configuration without the settings that refer to the origin's cluster.
     fn config(&self, original: &Value, notes: &mut Vec<String>) -> Result<Value> {
         let mut config = original["config"]
             .as_object()
@@ -328,7 +329,8 @@ async fn stage(task: &Task<'_>, original: &Value, config: &Value, existing: Opti
         .context("the target refuses the configuration")
 }
 
-/// Removes what the original has lost since an earlier run, if new messages could otherwise make the copy's limits evict others.
+/// Deletes messages that the original has removed since an earlier run. Otherwise, new messages could make the copy's limits
+/// evict messages that must stay.
 async fn make_room(task: &Task<'_>, original: &Value, copy_state: &Value) -> Result<()> {
     let config = &original["config"];
     let state = &original["state"];

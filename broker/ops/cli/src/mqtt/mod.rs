@@ -1,4 +1,4 @@
-//! `mainstem mqtt`: what all nodes say of MQTT clients, put together.
+//! `mainstem mqtt`: merges the MQTT client state that all nodes report.
 
 pub mod args;
 mod trace;
@@ -13,7 +13,7 @@ use self::args::{Mqtt, MqttVerb, State};
 use super::desk::print_json;
 use super::{Server, confirm, print, tame};
 
-/// Where the broker takes such requests.
+/// Subject prefix of the MQTT frontend's admin requests.
 const PREFIX: &str = "$JS.API.MQTT.";
 
 impl Server {
@@ -65,7 +65,7 @@ impl Server {
             .filter(|client| is_connected(client))
             .map(key)
             .collect();
-        // A session may be seen while its client connects to another node.
+        // A client that is connecting to another node may also be listed as an offline session. Omit that duplicate.
         let is_shown = |client: &Value| {
             let is_twice = !is_connected(client) && connected.contains(&key(client));
             let is_wanted = state.is_none_or(|state| is_connected(client) == (state == State::Connected));
@@ -192,7 +192,7 @@ impl Server {
         Ok(())
     }
 
-    /// All items of a list, page by page from each node, with the node that names them.
+    /// Fetches all pages of a list from every node, and tags each item with the node that reported it.
     async fn pages(&self, verb: &str, mut question: Value, items: &str) -> Result<Vec<Value>> {
         let mut all = Vec::new();
         let mut open = self.ask_desk((PREFIX, verb), &question, None).await?;
@@ -214,7 +214,7 @@ impl Server {
     }
 }
 
-/// A node's name. One that nobody has named is called by its key, which is long.
+/// Formats a node's name. An unnamed node is identified by its 56-character key, which is abbreviated.
 fn node_name(value: &Value) -> String {
     const KEY_CHARS: usize = 56;
     const SHOWN: usize = 8;

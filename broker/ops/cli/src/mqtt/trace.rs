@@ -1,4 +1,4 @@
-//! `mainstem mqtt trace`: the packets of one client as lines.
+//! `mainstem mqtt trace`: prints one client's packets, one per line.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -12,7 +12,7 @@ use super::{PREFIX, node_name};
 use crate::desk::read_answer;
 use crate::{Server, tame};
 
-/// Nodes that came later are told this often what is wanted.
+/// Interval for resending the trace request, so that nodes that joined later also receive it.
 const AGAIN: Duration = Duration::from_secs(5);
 
 impl Server {
@@ -28,7 +28,7 @@ impl Server {
                     self.client.publish_with_reply(subject, inbox.clone(), body.into()).await?;
                     continue;
                 }
-                // Nodes see that nobody listens any more.
+                // The nodes stop tracing once the inbox has no subscriber.
                 _ = tokio::signal::ctrl_c() => return Ok(()),
                 message = seen.next() => message,
             };
@@ -51,7 +51,8 @@ impl Server {
     }
 }
 
-/// `12:00:00.000123 n1 <<- PUBLISH id 7, QoS 1, a/b, 12 bytes, payload 5: "hello"`, with the arrows of the log.
+/// Formats a trace event, using the server log's direction arrows: `12:00:00.000123 n1 <<- PUBLISH id 7, QoS 1, a/b, bytes 12,
+/// payload 5: hello`.
 fn line(said: &Value) -> String {
     let time = said["time"].as_str().unwrap_or_default();
     let time = time

@@ -18,7 +18,7 @@ use crate::model::{self, U64};
 use crate::{Kind, Result, Service};
 
 const MAX_FILE_BYTES: u64 = 8 << 20;
-/// For users with a role, and for those without. Each set of files rotates on its own.
+/// File name stems for users with a role and users without one. Each set of files rotates independently.
 const FILE_NAMES: [&str; 2] = ["audit", "clients"];
 
 #[derive(Deserialize, Serialize, ToSchema)]
@@ -62,7 +62,7 @@ pub(crate) struct AuditPage {
 
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Search {
-    /// `None`: all.
+    /// `None` matches all accounts.
     account: Option<String>,
     text: String,
     before: u64,
@@ -71,7 +71,7 @@ pub(crate) struct Search {
 
 type Request = (Search, oneshot::Sender<io::Result<Vec<AuditRecord>>>);
 
-/// Reaches the task that owns the files.
+/// Sender for search requests to the task that owns the audit files.
 #[derive(Default)]
 pub(crate) struct AuditLog(ArcSwapOption<mpsc::Sender<Request>>);
 
@@ -106,14 +106,15 @@ impl NodeCall for Search {
             return Ok(Vec::new());
         };
         let (sender, found) = oneshot::channel();
-        // If it fails, the sender is dropped.
+        // If the send fails, `sender` is dropped, and the await below reports the error.
         let _ = requests.send((self, sender)).await;
         let found = found.await.unwrap_or_else(|closed| Err(io::Error::other(closed)));
         found.map_err(|error| Kind::Unavailable.with(format!("cannot read the audit log: {error}")))
     }
 }
 
-/// Runs and audits a publish. The reason why a message is invalid can quote it, so only the client gets that reason.
+/// Runs and audits a publish. A validation error can quote the message, so only the client gets its text; the audit log gets a
+/// generic one.
 pub(crate) async fn audit_publish<T>(
     actor: &Actor,
     action: &str,
@@ -149,7 +150,7 @@ impl Service {
         ));
     }
 
-    /// The entries of the actor's account; in the system account, those of all accounts.
+    /// Returns the audit entries of the actor's account; in the system account, those of all accounts.
     pub(crate) async fn audit_log(&self, actor: &Actor, query: &AuditQuery) -> Result<AuditPage> {
         actor.require(Role::Administrator)?;
         let (account, limit) = (&actor.account().name, query.limit.unwrap_or(100).clamp(1, 1000));
@@ -191,7 +192,7 @@ async fn serve(
             Some(request) = requests.recv() => (None, Some(request)),
             else => return,
         };
-        // Waiting entries are written first, so that a search finds every change that has been answered.
+        // Write queued entries first, so that a search finds every change that has already been acknowledged.
         let waiting = (0..entries.len()).map_while(|_| entries.try_recv().ok());
         let mut records = [Vec::new(), Vec::new()];
         for (time, entry) in first.into_iter().chain(waiting) {

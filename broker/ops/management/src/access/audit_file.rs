@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Newest first.
+/// File name suffixes, newest file first.
 const SUFFIXES: [&str; 4] = ["jsonl", "1.jsonl", "2.jsonl", "3.jsonl"];
 
 #[derive(Clone)]
@@ -58,7 +58,7 @@ impl AuditFile {
         Ok(())
     }
 
-    /// Newest first. Damaged lines are skipped.
+    /// Returns up to `limit` matching entries, newest first. Skips damaged lines.
     pub(super) fn newest<T: DeserializeOwned>(
         &self,
         limit: usize,

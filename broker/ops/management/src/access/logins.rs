@@ -1,6 +1,6 @@
 //! Login sessions. Every node has a copy in memory, which it reconciles with the others while the session is in use.
 //!
-//! A token is `ID.SECRET`. Nodes exchange only the ID, and a fingerprint of the user's credentials that the secret keys.
+//! A token is `ID.SECRET`. Nodes exchange only the ID, and a fingerprint of the user's credentials keyed with the secret.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use crate::{Kind, Result, Service};
 
 /// How long a node that missed a logout may still accept the session, once it can reach the others.
 const RECONCILE_AFTER: Duration = Duration::from_secs(10);
-/// A further login ends the user's oldest session.
+/// Maximum sessions per user. A further login ends the user's oldest session.
 const MAX_PER_USER: usize = 256;
-/// Anybody can present an unknown token, and so cause calls between nodes.
+/// Limit on concurrent lookups of unknown tokens. Any unauthenticated client can trigger one, and each calls all nodes.
 const MAX_LOOKUPS: usize = 16;
 const ID_CHARS: usize = 32;
 
@@ -34,7 +34,7 @@ pub(crate) struct Session {
 }
 
 pub(crate) struct Logins {
-    /// With the time of the last reconciliation.
+    /// Sessions by ID, each with the time of its last reconciliation.
     sessions: Mutex<HashMap<String, (Session, Instant)>>,
     lookups: Semaphore,
 }
@@ -89,7 +89,7 @@ impl NodeCall for Reconcile {
 }
 
 impl Service {
-    /// Returns the token; `None` if the principal has no password.
+    /// Creates a session and returns its token. Returns `None` if the principal has no password.
     pub(super) async fn open_login(&self, principal: &Principal, lifetime_ms: u64) -> Option<String> {
         let [id, secret] = rand::random::<[u128; 2]>().map(|bits| format!("{bits:032x}"));
         let session = Session {
@@ -102,7 +102,7 @@ impl Service {
         Some(format!("{id}.{secret}"))
     }
 
-    /// Returns whose session it was, if it was valid.
+    /// Ends a session on all nodes. Returns its principal if it was valid.
     pub(super) async fn end_login(&self, token: &str) -> Result<Option<Principal>> {
         let Some((id, _)) = split(token) else {
             return Ok(None);

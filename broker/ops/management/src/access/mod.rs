@@ -23,7 +23,7 @@ use self::audit::{AuditPage, AuditQuery};
 use crate::http::{self, Admin, Json, Routes};
 use crate::{Result, Service};
 
-/// What the console's port serves: the admin API, and `pages`.
+/// The app for the console's port: the admin API plus the static `pages`.
 pub fn console_app(service: &Arc<Service>, pages: Router) -> App {
     App {
         public: &["/api/v1/login", "/api/v1/logout"],
@@ -45,7 +45,7 @@ impl Service {
     /// The names of the accounts that the actor can act in.
     pub(crate) fn account_names(&self, actor: &Actor) -> Result<Vec<String>> {
         let store = self.store()?;
-        // A virtual host of a broker without users becomes an account of this node when it is first entered.
+        // On a broker without users, a virtual host becomes an account on this node only when it is first used.
         for name in store.streams.accounts() {
             store.queues.enter_vhost(&name);
         }
@@ -169,7 +169,7 @@ async fn audit_log(
     service.audit_log(&actor, &query).await.map(Json)
 }
 
-/// `who` is the principal, or else the name that failed to authenticate.
+/// Builds the audit entry for a login or logout. `identity` is the principal, or the user name that failed to authenticate.
 fn entry(service: &Service, visitor: &Visitor, action: &str, who: Result<&Principal, &str>) -> AuditEntry {
     let via = Api::Console.section();
     let admitted = who

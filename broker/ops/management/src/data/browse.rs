@@ -17,12 +17,12 @@ use super::{parse_time, require};
 use crate::{Kind, Result, Service};
 
 const PAGE_BYTES: usize = 16 << 20;
-/// A page reads from each partition, and its cursors have a position for each.
+/// Partition limit for a page, which reads from every partition and stores a position for each in its cursors.
 const MAX_PARTITIONS: usize = 256;
-/// A call between nodes times out after ten seconds.
+/// Maximum long-poll wait. It stays below the ten-second timeout of calls between nodes.
 const MAX_WAIT_MS: u64 = 5_000;
 
-/// Where reading starts.
+/// Start position of a read.
 enum Start {
     Default,
     Position(u64),
@@ -43,7 +43,7 @@ impl Start {
         })
     }
 
-    /// The bounds of a log, and the part of them to read.
+    /// Returns a log's full range of positions, and the range to read.
     async fn select(&self, index: usize, log: &Log<'_>) -> Result<(Range<u64>, Range<u64>)> {
         let Range { start, end } = log.bounds(None).await?;
         // A partition that was added later is not in the cursor.
@@ -69,7 +69,7 @@ impl Start {
 }
 
 impl Service {
-    /// Without a start, the page has the newest messages.
+    /// Reads one page of messages. Without a start position, returns the newest ones.
     pub async fn messages(&self, actor: &Actor, query: &MessageQuery) -> Result<MessagePage> {
         let logs = self.logs(actor.principal(), query).await?;
         let page = self.message_page(actor, query, &logs).await?;
@@ -157,7 +157,7 @@ impl Service {
         })
     }
 
-    /// The selected messages that exist now, oldest first and one partition after another.
+    /// Starts an export of the selected messages that exist now, oldest first and one partition after another.
     pub async fn export_messages(self: &Arc<Self>, actor: &Actor, query: MessageQuery) -> Result<Export> {
         let logs = self.logs(actor.principal(), &query).await?;
         let (_, selected) = Start::of(&query, &logs)?.select_all(&logs).await?;
@@ -177,8 +177,8 @@ impl Service {
     }
 }
 
-/// Charges entries that were just read, because a record's size is known only after decompression. Waiting for room would keep
-/// them in memory, so the request fails instead.
+/// Charges entries to the memory budget after reading them, because a record's size is known only after decompression. Fails if
+/// the budget is exhausted: waiting would keep the entries in memory.
 fn hold(charge: &mut Charge, bytes: usize) -> Result<()> {
     charge.set(bytes);
     if charge.has_room() {
@@ -194,7 +194,7 @@ pub struct Export {
     query: MessageQuery,
     parts: VecDeque<Part>,
     remaining: usize,
-    /// Covers the last messages until the client has taken them.
+    /// Memory charge for the last batch, held until the client has received it.
     charge: Charge,
 }
 
@@ -205,7 +205,7 @@ struct Part {
 }
 
 impl Export {
-    /// The next messages, under the actor's current permissions. Empty at the end.
+    /// Reads the next messages, under the actor's current permissions. Returns none at the end.
     pub async fn read(&mut self) -> Result<Vec<Message>> {
         self.charge.set(0);
         let mut entries: Vec<Entry> = Vec::new();

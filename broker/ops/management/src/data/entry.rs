@@ -30,7 +30,7 @@ pub(super) struct Entry {
     pub(super) headers: Vec<(String, Option<Bytes>)>,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) dead_letter: Option<DeadLetter>,
-    /// See [`Message`](super::model::Message).
+    /// This field and `header_block` are described at [`Message`](super::model::Message).
     pub(super) amqp_properties: Option<Vec<u8>>,
     pub(super) header_block: Option<Vec<u8>>,
 }
@@ -71,7 +71,7 @@ impl Entry {
         Some(entry)
     }
 
-    /// The caller has checked that `who` may read the queue.
+    /// The caller must have checked that `principal` may read the queue.
     pub(super) fn of_queue(message: &StoredMessage, queue: &str, who: &Principal) -> Option<Self> {
         if is_from_denied_topic(message, who) {
             return None;
@@ -147,7 +147,7 @@ impl Entry {
     }
 
     fn new(message: &StoredMessage) -> Self {
-        // Of all protocols' views, only Kafka's keeps binary header values.
+        // Use the Kafka view: it is the only protocol mapping that keeps binary header values.
         let decoded = kafka::decode(&message.headers);
         let shown = decoded
             .headers
@@ -189,7 +189,8 @@ impl Entry {
     }
 }
 
-/// Whether a queue's message was once published to a subject that a deny rule covers. Another user's binding can bring it there.
+/// Whether a queue's message was originally published to a subject that a deny rule covers. Another user's binding can route it
+/// into the queue.
 pub(super) fn is_from_denied_topic(message: &StoredMessage, who: &Principal) -> bool {
     let is_denied = |exchange: &str, key: &[u8]| {
         exchange == topics::EXCHANGE && who.denies_any(&topics::subject_of(key), Reach::All)

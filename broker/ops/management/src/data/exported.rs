@@ -46,7 +46,7 @@ impl Exported {
         self.value.as_deref().unwrap_or_default()
     }
 
-    /// Present for a queue's message, and empty for the default exchange.
+    /// The message's exchange: present only for a queue's message, and empty for the default exchange.
     pub(super) fn exchange(&self) -> Option<&str> {
         self.properties.get("exchange").map(String::as_str)
     }
@@ -57,7 +57,7 @@ impl Exported {
         text.map(|text| text.parse().map_err(invalid)).transpose()
     }
 
-    /// The header block. It is the client's input: convert or sanitize it before it is stored.
+    /// Builds the header block. It is untrusted client input: convert or sanitize it before storing it.
     pub(super) fn block(&self) -> Result<Vec<u8>> {
         Ok(match &self.header_block {
             Some(block) => block.clone(),
@@ -91,7 +91,8 @@ impl Exported {
         }
     }
 
-    /// For a queue's export that lacks `amqp_properties`, and therefore the types of its headers.
+    /// Rebuilds AMQP properties from the listed `properties` and `headers`, for an export that lacks `amqp_properties`. Header
+    /// types are lost.
     fn listed_properties(&self) -> Result<Vec<u8>> {
         let binary_id = self.properties.get("correlation_id_base64");
         let binary_id = binary_id.map(|id| base64(id)).transpose()?;

@@ -57,7 +57,7 @@ async fn export_messages(
     Ok((headers, Body::from_stream(lines)).into_response())
 }
 
-/// An error aborts the response, so that a partial download does not look complete.
+/// Encodes the next messages as JSON lines. An error aborts the response, so that a partial download does not look complete.
 async fn next_lines(mut export: Export) -> Result<Option<(Vec<u8>, Export)>, axum::BoxError> {
     let mut lines = Vec::new();
     for message in export

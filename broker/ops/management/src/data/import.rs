@@ -77,7 +77,7 @@ impl Service {
         if let Some(exchange) = route {
             short(exchange.as_bytes()).and(short(key))?;
         }
-        // Dead-lettering routes by this key.
+        // Dead-lettering routes by this exchange and key, so keep them only if the user may publish there.
         if route
             .take_if(|exchange| permissions::publish(who, exchange, key).is_err())
             .is_some()

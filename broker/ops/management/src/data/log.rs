@@ -18,9 +18,9 @@ use super::model::{MessageQuery, SourceKind};
 use super::{Bounds, Read, Wait, authorize, require};
 use crate::{Error, Kind, Result, Service};
 
-/// Entries of one read.
+/// Maximum entries per read.
 pub(super) const CHUNK: usize = 1024;
-/// Partitions are read by size, so a read assumes records of this size.
+/// Assumed record size, used to convert an entry limit to bytes, because partitions are read by size.
 const RECORD_BYTES: usize = 2048;
 
 pub(super) struct Log<'a> {
@@ -35,7 +35,8 @@ pub(super) struct Log<'a> {
 }
 
 impl Service {
-    /// One log for each partition. There is none if MQTT was never used, and retained messages are asked for.
+    /// Opens the logs that a query selects: one per partition of a topic, otherwise one. Returns none for retained messages if
+    /// MQTT was never used.
     pub(super) async fn logs<'a>(
         &'a self,
         principal: &'a Principal,
@@ -73,7 +74,7 @@ impl Service {
                     .collect();
             }
             SourceKind::Stream => {
-                // Their rows hold other users' messages, sessions and logins.
+                // Internal streams hold other users' messages, sessions and logins.
                 authorize(
                     StreamKind::of_reserved_name(name).is_none() || name == UNDELIVERABLE_STREAM,
                     "read the internal stream",
@@ -119,7 +120,7 @@ impl Service {
             .ok_or_else(|| Error::not_found("stream", name))
     }
 
-    /// Looks up the stream that holds a resource, whose kind and name an error reports.
+    /// Looks up the stream that backs a resource. `noun` and `name` describe the resource in the not-found error.
     pub(super) async fn find_stream(
         &self,
         principal: &Principal,
@@ -158,7 +159,7 @@ fn filters(query: &MessageQuery) -> Result<Vec<String>> {
 }
 
 impl Log<'_> {
-    /// The positions that can be read, optionally only from a time on.
+    /// Returns the range of readable positions, starting at `since_ns` if it is given.
     pub(super) async fn bounds(&self, since_ns: Option<u64>) -> Result<Range<u64>> {
         let Some(partition) = self.partition else {
             return self
@@ -174,7 +175,7 @@ impl Log<'_> {
         };
         let store = self.service.store()?;
         let scope = store.topics.scope(self.principal);
-        // The end comes first, so that a record that arrives in between is not skipped.
+        // Read the end offset first, so that a record that arrives between the two calls is not skipped.
         let end = scope.offset(&self.name, partition, END).await? as u64;
         let start = scope
             .offset(
@@ -232,7 +233,7 @@ impl Log<'_> {
             .unwrap_or_default();
         match ErrorCode(found.error as i16) {
             ErrorCode::NONE => {}
-            // Retention has overtaken the reader.
+            // Retention deleted the records at this offset, so continue at the new start.
             ErrorCode::OFFSET_OUT_OF_RANGE => return Ok((Vec::new(), self.bounds(None).await?.start)),
             error => return Err(error.into()),
         }
@@ -280,7 +281,7 @@ impl Log<'_> {
         Ok(())
     }
 
-    /// Whether reads may leave messages out. It does not depend on what is stored, which it would reveal.
+    /// Whether permissions may hide messages from reads. The result ignores what is stored, so that it reveals nothing about it.
     pub(super) fn is_restricted(&self) -> bool {
         match self.kind {
             SourceKind::Topic | SourceKind::Queue => self.principal.denies_any(b">", Reach::Topics),
@@ -310,7 +311,7 @@ impl Log<'_> {
     }
 }
 
-/// A token for positions in logs. It includes the first stream's ID.
+/// Encodes log positions as a cursor token. It includes the first stream's ID, to detect a cursor from another source.
 pub(super) fn encode_cursor(logs: &[Log<'_>], positions: &[u64]) -> String {
     let id = logs.first().map(|log| log.stream.id().0);
     let numbers: Vec<_> = id.iter().chain(positions).map(u64::to_string).collect();

@@ -1,6 +1,6 @@
-//! Messages: browsing, publishing and replaying them, consumers' positions, schemas, and the flow view.
+//! Message operations: browsing, publishing and replaying, consumer positions, schemas, and the flow view.
 //!
-//! The node that takes a request checks the caller's permissions. Other nodes only read and write for it.
+//! The node that receives a request checks the caller's permissions. Other nodes only read and write on its behalf.
 
 mod browse;
 mod entry;
@@ -30,7 +30,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Nanoseconds since the Unix epoch. Earlier times count as the epoch.
+/// Parses an RFC 3339 time as nanoseconds since the Unix epoch. Earlier times are clamped to 0.
 fn parse_time(text: &str) -> Result<u64> {
     let time: jiff::Timestamp = text.parse().map_err(|_| {
         Kind::Invalid.with(format!(

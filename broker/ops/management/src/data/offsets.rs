@@ -109,7 +109,7 @@ impl Service {
             .collect())
     }
 
-    /// Goes through the JetStream API, whose permissions and deliver-policy rules apply.
+    /// Resets a JetStream consumer through the JetStream API, so that its permission and deliver-policy rules apply.
     async fn reset_consumer(
         &self,
         who: &Principal,
@@ -172,7 +172,7 @@ pub(crate) struct Commit {
     account: String,
     group: String,
     topic: String,
-    /// By partition.
+    /// Pairs of partition and offset.
     offsets: Vec<(i32, u64)>,
     is_dry_run: bool,
 }

@@ -14,7 +14,7 @@ use super::text;
 use crate::model::U64;
 use crate::{Result, Service};
 
-/// Limits of one response: a schema can expand a few bytes to megabytes.
+/// Limit on decoded bytes per response: a schema can expand a few bytes to megabytes.
 const MAX_DECODED_BYTES: usize = 64 << 20;
 const MAX_SCHEMAS: usize = 128;
 
@@ -57,7 +57,7 @@ impl Service {
 /// A key or a value.
 struct Part<'a> {
     role: &'static str,
-    /// A header can carry what otherwise precedes the data.
+    /// The schema ID, if a header carries it instead of the data's own prefix.
     prefix: Option<&'a [u8]>,
     bytes: &'a [u8],
 }
@@ -79,7 +79,7 @@ fn parts(entry: &Entry) -> [Option<Part<'_>>; 2] {
 impl Part<'_> {
     fn schema_id(&self) -> Option<SchemaId> {
         let (id, _) = SchemaId::split(self.prefix.unwrap_or(self.bytes)).ok()?;
-        // Small big-endian integers, which are common keys, start like this.
+        // Ignore ID 0: small big-endian integers, which are common keys, start with the same bytes.
         (id != SchemaId::Id(0)).then_some(id)
     }
 }
@@ -158,7 +158,7 @@ impl Renderer {
         let (format, json) = match schema.format() {
             Format::Avro => (DataFormat::Avro, value.to_string()),
             Format::Protobuf => (DataFormat::Protobuf, value.to_string()),
-            // Parsing has rounded any number beyond 64 bits.
+            // Use the original text: parsing rounds any number beyond 64 bits.
             Format::Json => (DataFormat::Json, text(SchemaId::split(&framed)?.1)),
         };
         self.decoded_bytes += json.len();

@@ -14,7 +14,7 @@ use crate::model::U64;
 use crate::{Kind, Result, Service};
 
 impl Service {
-    /// Returns once every durable destination has stored the message, except at MQTT's QoS 0.
+    /// Publishes a message, and returns once every durable destination has stored it. MQTT QoS 0 is not confirmed.
     pub async fn publish_message(&self, actor: &Actor, message: &NewMessage) -> Result<Published> {
         let kind = format!("{:?}", message.kind).to_lowercase();
         let work = async {
@@ -64,7 +64,7 @@ impl Service {
     async fn publish_nats(&self, who: &Principal, message: &NewMessage, payload: &[u8]) -> Result<Published> {
         check_subject(who, message.name.as_bytes(), &message.name)?;
         let reply = message.reply_to.as_deref().unwrap_or_default();
-        // A responder would call the API in the operator's place.
+        // With a reserved reply subject, a responder would call the broker's API on the operator's behalf.
         authorize(
             is_republish_target(reply.as_bytes()),
             "request a reply on the reserved address",
@@ -183,7 +183,7 @@ impl Service {
     }
 }
 
-/// The exchange and the routing key for an exchange or a queue.
+/// Returns the exchange and routing key that address an exchange or a queue.
 pub(super) fn route<'a>(kind: AddressKind, name: &'a str, key: Option<&'a str>) -> (&'a str, &'a str) {
     match (kind, name) {
         (AddressKind::Queue, _) => ("", name),
@@ -192,7 +192,7 @@ pub(super) fn route<'a>(kind: AddressKind, name: &'a str, key: Option<&'a str>) 
     }
 }
 
-/// A request to the broker's own APIs would let an operator do what takes an administrator.
+/// Checks publish permission, and rejects the broker's API subjects, which would let an operator perform administrator actions.
 pub(super) fn check_subject(who: &Principal, subject: &[u8], name: &str) -> Result<()> {
     authorize(
         is_republish_target(subject) && !subject.starts_with(subject::CORRELATED),

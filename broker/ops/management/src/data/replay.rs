@@ -1,7 +1,7 @@
-//! Returns dead letters to the queues that they came from.
+//! Returns dead-lettered messages to their original queues.
 //!
-//! A letter is removed only after its copy is committed. The copy's ID is derived from the letter, so the destination drops it if an
-//! interrupted replay is repeated within its duplicate window.
+//! A message is removed only after its copy is committed. The copy's ID is derived from the message, so the destination
+//! deduplicates it if an interrupted replay is repeated within its duplicate window.
 
 use std::ops::Range;
 use std::slice;
@@ -22,7 +22,7 @@ use super::{Remove, authorize, text};
 use crate::{Error, Kind, Result, Service};
 
 const BATCH: usize = 256;
-/// After this time a request returns a cursor instead of starting another batch.
+/// Time budget per request. Once it is spent, the request returns a cursor instead of starting another batch.
 const SLICE: Duration = Duration::from_secs(3);
 const MAX_REASONS: usize = 10;
 const COUNT_HEADER: &str = "x-replay-count";
@@ -135,7 +135,7 @@ impl Service {
             &[(COUNT_HEADER, &count.saturating_add(1).to_string())],
         );
         let subject = subject_by_priority(Some(&store.streams), &queue, mainstem_message::priority(&block));
-        // A queue in memory reuses its sequences after a restart, hence the time.
+        // Include the timestamp, because an in-memory queue reuses its sequences after a restart.
         let id = format!("replay.{}.{}.{}", source.id().0, letter.seq, letter.timestamp_ns);
         let mut copy = mainstem_queues::record(
             Some(&store.streams),
@@ -152,7 +152,8 @@ impl Service {
     }
 }
 
-/// The first request fixes the end, so that letters that die again are not replayed forever.
+/// Returns the sequence range to replay. The first request fixes its end, so that messages that are dead-lettered again are not
+/// replayed forever.
 async fn selection(log: &Log<'_>, request: &Replay) -> Result<Range<u64>> {
     let bounds = log.bounds(None).await?;
     let cursor = request

@@ -19,23 +19,24 @@ const MAX_TOPICS: usize = 4_000_000;
 const PAGE_BYTES: usize = 16 << 20;
 const PREVIEW_BYTES: usize = 256;
 
-/// The first levels in alphabetical order, collected from values in any order.
+/// Collects the alphabetically first topic levels under a prefix, from retained values that arrive in any order.
 #[derive(Default)]
 struct Levels {
     prefix: String,
     after: Option<String>,
     limit: usize,
-    /// Each with its number of descendants and its own value.
+    /// The levels on this page, each with its descendant count and its own retained value.
     kept: BTreeMap<String, (u64, Option<Entry>)>,
     bytes: usize,
     /// The first level of the next page.
     cutoff: Option<String>,
-    /// Hashes of the topics. A value that is replaced during the scan appears twice.
+    /// Hashes of the topics counted so far. A value that is replaced during the scan is read twice.
     counted: HashSet<u64>,
 }
 
 impl Service {
-    /// It reads the values, because the subject index also lists those that have expired or were cleared.
+    /// Lists one level of the retained topic tree. Scans the values, because the subject index also lists expired and cleared
+    /// ones.
     pub async fn retained_levels(&self, actor: &Actor, query: &RetainedQuery) -> Result<RetainedPage> {
         let (limit, prefix) = (
             query.limit.unwrap_or(200),
@@ -93,10 +94,10 @@ impl Service {
 }
 
 impl Levels {
-    /// Returns whether it reached the end.
+    /// Scans the retained messages. Returns `false` if a time or size limit ended the scan early.
     async fn scan(&mut self, log: &Log<'_>, who: &Principal) -> Result<bool> {
         let (mut unread, deadline) = (log.bounds(None).await?, Instant::now() + SCAN_TIME);
-        // A value that is replaced during the scan moves behind its end, so shorter scans follow.
+        // A value replaced during the scan moves past the scan's end, so follow up with shorter scans.
         for _ in 0..3 {
             while !unread.is_empty() {
                 if Instant::now() > deadline || self.counted.len() > MAX_TOPICS {

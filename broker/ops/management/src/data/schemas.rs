@@ -1,4 +1,4 @@
-//! The schema registry's subjects, as far as the actor may read them.
+//! Lists the schema registry subjects that the actor may read.
 
 use mainstem_core::auth::Actor;
 use mainstem_schema_registry::{self as registry, Deleted, Version, VersionId, View};
@@ -15,7 +15,7 @@ impl Service {
         Ok(self.store()?.topics.registry().scope(actor.principal()))
     }
 
-    /// Each subject with its latest version.
+    /// Lists each subject with its latest version.
     pub async fn schemas(&self, actor: &Actor, query: ListQuery) -> Result<Page<SchemaSubject>> {
         query.key(&["name"])?;
         let list = move |view: &View| -> Result<Page<SchemaSubject>, registry::Error> {

@@ -1,4 +1,5 @@
-//! Calls to a node that has a replica of a stream. They name it by ID, so that they never reach a successor of the same name.
+//! Calls to a node that has a replica of a stream. They identify the stream by ID, so that they never reach a recreated stream
+//! of the same name.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::calls::NodeCall;
 use crate::{Kind, Result, Service};
 
 impl Service {
-    /// Prefers this node's replica.
+    /// Runs a call on this node's replica if it has one and it is available, otherwise on the leader.
     pub(super) async fn ask_replica<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
         if self.store()?.streams.has_replica(stream.account(), stream.name()) {
             match call.clone().run(self).await {
@@ -34,7 +35,7 @@ fn locate(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
     Ok((streams, stream))
 }
 
-/// The sequences that can be read, including every acknowledged one.
+/// Returns the range of readable sequences, which includes every acknowledged one.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Bounds {
     pub(super) stream: u64,
@@ -73,7 +74,7 @@ impl Read {
 
 impl NodeCall for Read {
     const NAME: &'static str = "messages.read";
-    /// About 512 KiB at most, and the sequence at which to continue.
+    /// The messages, at most about 512 KiB, and the sequence at which to continue.
     type Reply = (Vec<Row>, u64);
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
@@ -104,7 +105,7 @@ impl NodeCall for Wait {
     }
 }
 
-/// Removes those of the messages that still exist.
+/// Deletes the listed messages, skipping those that no longer exist.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Remove {
     pub(super) stream: u64,
@@ -131,7 +132,7 @@ impl NodeCall for Remove {
     }
 }
 
-/// A message whose bytes travel in base64.
+/// A stored message, serialized with its bytes in Base64.
 pub(crate) struct Row(pub(super) StoredMessage);
 
 impl Serialize for Row {

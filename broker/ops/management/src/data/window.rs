@@ -26,7 +26,8 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// `read` works as [`Log::read`](super::log::Log::read). `hold` is told the size of the entries after each read, and may refuse it.
+    /// Reads entries from one end of `unread`. `read` works like [`Log::read`](super::log::Log::read). `charge` receives the
+    /// entries' total size after each read, and may fail.
     pub(super) async fn fill<F>(
         mut unread: Range<u64>,
         extent: Extent,
@@ -55,7 +56,7 @@ impl Window {
                 unread.end = from;
                 found.reverse();
             } else {
-                // One read does not cover the span, so its newest entries are unknown.
+                // The read did not reach the end of the span, so its newest entries are missing. Retry with a smaller span.
                 span = span.div_ceil(2);
                 continue;
             }
@@ -68,9 +69,9 @@ impl Window {
     }
 }
 
-/// The entries of a page, merged by time from one window after another. Each log keeps its order, whatever its timestamps say.
+/// A page's entries, merged by time from one window after another. Each log keeps its own order, regardless of timestamps.
 ///
-/// An entry that misses the page is dropped at once, because further windows can only displace more.
+/// An entry that does not fit is dropped immediately, because further windows can only displace more.
 pub(super) struct Page {
     extent: Extent,
     /// In reading order, each with the index of its window.
@@ -125,7 +126,7 @@ impl Page {
         }
     }
 
-    /// Oldest first.
+    /// Returns the entries, oldest first.
     pub(super) fn into_entries(self) -> Vec<Entry> {
         let mut entries: Vec<_> = self.entries.into_iter().map(|(_, entry)| entry).collect();
         if self.extent.is_backward {

@@ -1,4 +1,4 @@
-//! JSON bodies whose numbers survive a browser.
+//! JSON bodies with integers that are safe to parse in JavaScript.
 
 use std::io::{self, Write};
 

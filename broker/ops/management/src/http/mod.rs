@@ -84,7 +84,7 @@ pub fn router(service: Arc<Service>) -> Router {
         .with_state(service)
 }
 
-/// Of an operator's requests, only a publish or an import has a large body.
+/// Returns the role required before a large body is read. Only publishes and imports allow an operator a large body.
 pub fn body_role(head: &request::Parts) -> Role {
     if matches!(head.uri.path(), "/api/v1/messages" | "/api/v1/messages/import") {
         Role::Operator
@@ -110,11 +110,11 @@ impl IntoResponse for Error {
     }
 }
 
-/// Adds what all operations share.
+/// Adds the parts of the OpenAPI document that all operations share.
 fn complete(mut document: Value) -> Value {
     let scheme = |name| json!({ "type": "http", "scheme": name });
     document["info"] = json!({ "title": "Mainstem admin API", "version": env!("CARGO_PKG_VERSION") });
-    // Relative to the document, so that it holds under a path prefix.
+    // The URL is relative to the document, so that it also works under a path prefix.
     document["servers"] = json!([{ "url": "../.." }]);
     document["security"] = json!([{}, { "basic": [] }, { "bearer": [] }]);
     document["components"]["securitySchemes"] =

@@ -1,4 +1,4 @@
-//! What the service takes and returns. These types are also the admin API's JSON.
+//! The service's request and response types, which are also the admin API's JSON.
 
 mod clients;
 mod cluster;
@@ -61,7 +61,7 @@ pub struct Removed {
     pub messages: u64,
 }
 
-/// RFC 3339 in UTC.
+/// Formats a time as RFC 3339 in UTC.
 pub(crate) fn time(unix_ns: u64) -> String {
     format!(
         "{:.3}",

@@ -1,4 +1,4 @@
-//! `$JS.API.AMQP.`: queues, exchanges, bindings and policies. The requester's node answers.
+//! `$JS.API.AMQP.`: queues, exchanges, bindings and policies. The requester's node responds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ struct Scope {
     account: Option<String>,
 }
 
-/// The fields of all changes to queues, exchanges and bindings.
+/// Request body for every change to a queue, exchange or binding.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Change {
@@ -162,10 +162,11 @@ impl desk::Clerk for Clerk {
         "VHOST.ADD",
     ];
     const ASKS_ALL: bool = false;
-    /// An unreachable node delays changes to exchanges.
+    /// Generous, because an unreachable node delays changes to exchanges.
     const PATIENCE: Duration = Duration::from_secs(30);
 
-    /// Lists show no messages, and a broker with users ignores `VHOST.ADD`. A malformed request passes, to be answered with its error.
+    /// Lists need no permission because they show no messages, and a broker with users ignores `VHOST.ADD`. A malformed request
+    /// is allowed, so that it gets its parse error.
     fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
         match verb.split_once('.') {
             Some((_, "LIST") | ("VHOST", _)) => true,

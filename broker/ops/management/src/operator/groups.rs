@@ -1,4 +1,4 @@
-//! What `mainstem kafka` asks, over NATS. Each node answers for the groups that it coordinates.
+//! Serves the NATS requests of `mainstem kafka`. Each node responds for the groups that it coordinates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::Service;
 
-/// What the groups of an answer may take: it has to be a message.
+/// Size limit for the groups in a response, which must fit in one NATS message.
 const MAX_ANSWER_BYTES: usize = 900 << 10;
 
 pub(super) struct Clerk(pub(super) Arc<Service>);
@@ -20,7 +20,7 @@ pub(super) struct Clerk(pub(super) Arc<Service>);
 #[serde(default)]
 struct Question {
     account: Option<String>,
-    /// This one, with its partitions.
+    /// Report only this group, including its partitions.
     group: Option<String>,
 }
 

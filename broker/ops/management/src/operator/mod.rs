@@ -1,7 +1,7 @@
-//! The operator subjects below `$JS.API`, which the CLI uses. Their JSON is fixed by released clients.
+//! The operator subjects below `$JS.API`, which the CLI uses. Their JSON format is fixed by released clients.
 //!
-//! They must work during a rolling upgrade, so they use no node call of this crate: one node answers from the layers below, or each
-//! node answers for its own part.
+//! They must work during a rolling upgrade, so they do not use this crate's node calls: either one node responds using the lower
+//! layers, or each node responds for its own part.
 
 mod amqp;
 mod groups;
@@ -25,7 +25,7 @@ pub struct Subjects {
 }
 
 impl Subjects {
-    /// Answers from now on, on the current runtime.
+    /// Starts serving the subjects on the current runtime.
     pub fn open(service: &Arc<Service>) -> Self {
         let operator = || Operator {
             node_name: service.node_name.clone(),
@@ -40,7 +40,7 @@ impl Subjects {
         }
     }
 
-    /// Also answers in the accounts that a reload has added.
+    /// Extends the subscriptions to accounts that a reload has added.
     pub fn reload(&self) {
         self.amqp.attend();
         self.groups.attend();
@@ -49,12 +49,13 @@ impl Subjects {
     }
 }
 
-/// The requester in `account`, which is its own unless [`Desk::scope`] has allowed another.
+/// Builds the actor for the requester in `account`, which is the requester's own unless [`AdminEndpoint::scope`] has allowed
+/// another.
 fn actor(service: &Service, asked: &Asked, account: Arc<Account>) -> Result<Actor> {
     let principal = match (asked.account == account.id, &asked.principal, &asked.user) {
         (true, Some(principal), _) => Some(principal.clone()),
         (true, None, Some(user)) => service.access.owner(user, &account, None),
-        // What is declared anonymously, or by the system account, has no owner.
+        // Resources declared anonymously, or by the system account, have no owner.
         _ => Some(Principal::service("operator", account, None)),
     };
     let principal =

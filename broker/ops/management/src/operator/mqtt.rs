@@ -1,4 +1,4 @@
-//! Requests of operators over NATS, below `$JS.API.MQTT.`. A request reaches all nodes, and each answers.
+//! Serves operator requests below `$JS.API.MQTT.`. A request reaches all nodes, and each responds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,20 +24,20 @@ const TRACE: &str = "CLIENT.TRACE";
 const RETAINED: &str = "RETAINED.LIST";
 const REMOVE: &str = "RETAINED.DELETE";
 
-/// What a request may say.
+/// Request body for all verbs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Question {
-    /// Only this node is asked, by the number that it gave in an answer.
+    /// Restricts the request to one node, by the process ID from its earlier response.
     process: Option<String>,
     account: Option<String>,
     client_id: Option<Box<str>>,
     state: Option<State>,
     subscriptions: bool,
-    /// Where the page begins, as the one before it said.
+    /// Pagination cursor: `next` from the previous page.
     after: Option<String>,
     limit: usize,
-    /// Its session goes as well.
+    /// Also delete the client's session.
     forget: bool,
     filter: Option<String>,
     payload: bool,
@@ -67,7 +67,7 @@ impl desk::Clerk for Clerk {
     const PATIENCE: Duration = Duration::from_secs(10);
 
     fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
-        // A malformed request has no filters, and is answered with an error.
+        // A malformed request yields no filters, so it is allowed and then gets its parse error.
         let filters = || {
             read::<Question>(body)
                 .and_then(|question| question.filters())
@@ -93,7 +93,7 @@ impl desk::Clerk for Clerk {
 }
 
 impl Clerk {
-    /// `None`: this node sends no response.
+    /// Handles a request. `None` means that this node sends no response.
     async fn respond(&self, desk: &Desk<Self>, asked: &Asked) -> Result<Option<Value>> {
         let (service, question): (_, Question) = (&self.service, read(&asked.body)?);
         if question
@@ -165,7 +165,7 @@ impl Clerk {
             }
             _ => {
                 let account = account.ok_or_else(ambiguous)?;
-                // Deleting everything takes an explicit `#`.
+                // Deleting everything requires an explicit `#`.
                 let filter = question
                     .filter
                     .as_deref()
@@ -184,7 +184,7 @@ impl Clerk {
         Ok(Some(data))
     }
 
-    /// Each node does its part of a change. Only the requester's node knows the user, and writes the audit entry.
+    /// Runs this node's part of a change. Only the requester's node knows the user, so only it writes the audit entry.
     async fn change(
         &self,
         asked: &Asked,

@@ -1,4 +1,4 @@
-//! `$JS.API.AMQP.QUEUE.LIST`, whose counts a majority has confirmed, as in `queue.declare`.
+//! `$JS.API.AMQP.QUEUE.LIST`. Its counts are confirmed by a quorum, as in `queue.declare`.
 
 use futures_util::future::join_all;
 use mainstem_core::account::Account;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{Store, queues};
 
-/// As many leaders are asked at once.
+/// Queues per page, and so the number of concurrent requests to leaders.
 const PAGE: usize = 128;
 
 #[derive(Default, Deserialize)]
@@ -21,11 +21,11 @@ pub(super) struct Request {
 #[derive(Default, Deserialize, Serialize)]
 struct Cursor {
     account: String,
-    /// Its queues on earlier pages.
+    /// Number of this account's queues on earlier pages.
     offset: usize,
 }
 
-/// A page of one account's queues, or of all accounts'.
+/// Returns a page of the queues of one account, or of all accounts.
 pub(super) async fn page(store: &Store, account: Option<&Account>, request: Request) -> Value {
     let mut accounts: Vec<String> = match account {
         Some(account) => vec![account.name.clone()],

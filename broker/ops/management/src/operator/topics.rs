@@ -1,4 +1,4 @@
-//! The requests of `mainstem topic`, over NATS. They need the same permissions as through Kafka's protocol.
+//! Serves the NATS requests of `mainstem topic`. They need the same permissions as in the Kafka protocol.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +30,10 @@ struct Request {
     replicas: Option<i16>,
     config: Vec<(String, Option<String>)>,
     key: Option<String>,
-    /// In base64.
+    /// The record value, in Base64.
     value: String,
     headers: Vec<(String, String)>,
-    /// Partitions and offsets.
+    /// Pairs of partition and offset to fetch from.
     cursors: Vec<(i32, i64)>,
 }
 
@@ -44,7 +44,7 @@ impl desk::Clerk for Clerk {
     const ASKS_ALL: bool = false;
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// [`Scope`] checks each operation.
+    /// Always allowed here, because [`Scope`] checks each operation.
     fn permits(_: &Principal, _verb: &str, _body: &[u8]) -> bool {
         true
     }
@@ -178,7 +178,7 @@ fn to_json(record: &Record) -> Value {
             .or_default()
             .push(header.value.as_deref().map(String::from_utf8_lossy));
     }
-    // Released clients print `headers` as it is, so the exact bytes need a field of their own.
+    // Released clients print `headers` verbatim, so the exact bytes need a separate field.
     let exact_headers: Value = record
         .headers
         .iter()

@@ -1,4 +1,4 @@
-//! Replication health and alarms. They name no stream, because the users of all accounts see them.
+//! Replication health and alarms. Alarms never name a stream, because the users of all accounts see them.
 
 use mainstem_streams::{GroupInfo, RosterNode};
 use serde::{Deserialize, Serialize};
@@ -53,7 +53,7 @@ fn alarm(severity: Severity, kind: &str, node: Option<&str>, message: impl ToStr
     }
 }
 
-/// Judges the metadata group and the groups that hold streams.
+/// Assesses the health of the metadata group and of the groups that hold streams.
 pub(super) fn assess(inventory: &Inventory, replies: &[Reply]) -> (Replication, Vec<Alarm>) {
     let mut health = Replication {
         under_replicated: inventory.replication.under_replicated,
@@ -136,7 +136,7 @@ pub(super) fn absent(
     }
 }
 
-/// The alarms that only the node itself knows of.
+/// Returns the alarms that only the node itself can detect.
 pub(super) fn local(Reply { name, stats, .. }: &Reply, store: Option<&Store>) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let mut raise = |severity, kind, what: &str| {

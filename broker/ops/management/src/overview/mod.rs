@@ -1,4 +1,4 @@
-//! The overview, combined from one report of each node.
+//! The cluster overview, combined from one report per node.
 
 mod health;
 mod report;
@@ -14,7 +14,7 @@ use crate::catalog::Class;
 use crate::model::{Node, Overview, Totals, U64};
 use crate::{Result, Service, Store};
 
-/// What the metadata says.
+/// Totals and replication state derived from the metadata alone.
 #[derive(Default)]
 pub(crate) struct Inventory {
     totals: Totals,

@@ -1,4 +1,4 @@
-//! What one node says of itself.
+//! One node's report for the overview: traffic, resources, groups and alarms.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{Result, Service, Store};
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Report {
     pub(super) account: String,
-    /// `None`: the clients of all accounts.
+    /// The account whose clients are counted; `None` for all accounts.
     pub(super) clients_of: Option<String>,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Report {
 pub(crate) struct Reply {
     pub(super) name: String,
     pub(super) stats: NodeStats,
-    /// In the streams that it leads.
+    /// Totals of the streams that this node leads.
     pub(super) stored: Totals,
     pub(super) groups: Vec<GroupView>,
     pub(super) alarms: Vec<Alarm>,
@@ -137,7 +137,8 @@ async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Prot
     all
 }
 
-/// NATS clients inside the broker belong to no frontend, so NATS gets all of the core's traffic that no other protocol claims.
+/// Returns a worker's traffic by protocol. In-process NATS clients belong to no frontend, so NATS gets all core traffic that no
+/// other protocol claims.
 fn of_worker(
     worker: &Worker,
     sources: &[(Protocol, Source)],

@@ -15,13 +15,13 @@ use super::request::{Request, Vhost};
 use crate::calls::NodeCall;
 use crate::{Result, Service};
 
-/// Each first message is a read from storage, so one request gets only so many, for only so long.
+/// Limit on head messages read per request, because each is a storage read. `HEADS_TIME_BUDGET` limits the time.
 const MAX_HEADS: usize = 1000;
 const HEADS_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Activity {
-    /// Published messages and their copies, by exchange.
+    /// Counts of published messages and routed copies, by exchange.
     pub(super) exchanges: HashMap<String, (u64, u64)>,
     pub(super) redeliveries: HashMap<String, u64>,
     pub(super) head_timestamps: HashMap<String, u64>,

@@ -1,4 +1,4 @@
-//! Bindings, which RabbitMQ identifies by their ends and a `properties_key`.
+//! Bindings, which RabbitMQ identifies by source, destination and `properties_key`.
 
 use axum::http::StatusCode;
 use axum::http::header::LOCATION;
@@ -67,7 +67,7 @@ fn destination(request: &Request) -> Option<(DestinationType, &str)> {
     queue.or_else(|| Some((DestinationType::Exchange, request.optional("destination")?)))
 }
 
-/// The declared bindings between the ends that the path names.
+/// Returns the declared bindings between the source and destination in the request path.
 pub(super) async fn declared(request: &Request, vhost: &Vhost) -> Result<Vec<Binding>> {
     let (destination_type, destination) = destination(request).unzip();
     let filter = BindingFilter {

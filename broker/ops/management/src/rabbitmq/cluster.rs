@@ -100,7 +100,7 @@ fn render_node(node: &Node, alarms: &[Alarm]) -> Value {
         "rates_mode": "basic",
         "enabled_plugins": [],
     });
-    // Typed clients require these, which have no counterpart.
+    // Typed clients require these fields, which have no Mainstem equivalent.
     let absent = json!({ "disk_free_limit": 0, "os_pid": "0", "proc_total": 0, "run_queue": 0 });
     merged(merged(item, fields), absent)
 }
@@ -121,7 +121,7 @@ pub(super) async fn nodes(request: Request) -> Reply {
     })
 }
 
-/// Fails for what stops publishers. A node that is down while the others keep a quorum does not.
+/// Fails on alarms that block publishers. A node that is down while the others keep a quorum does not fail the check.
 pub(super) async fn health(request: Request) -> Reply {
     let check = request.optional("check").unwrap_or("local-alarms");
     if !["alarms", "local-alarms", "virtual-hosts"].contains(&check) {
@@ -141,7 +141,7 @@ pub(super) async fn health(request: Request) -> Reply {
     Ok((status, Json(body)).into_response())
 }
 
-/// An alarm of the whole cluster is attributed to `own_node`, because typed clients require a node.
+/// Builds the health response. A cluster-wide alarm is attributed to `own_node`, because typed clients require a node.
 fn verdict(alarms: &[&Alarm], own_node: &str) -> (StatusCode, Value) {
     let Some(first) = alarms.first() else {
         return (StatusCode::OK, json!({ "status": "ok" }));

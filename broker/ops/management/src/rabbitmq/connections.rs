@@ -1,4 +1,4 @@
-//! Connections of the protocols that RabbitMQ has, and their channels and consumers. A connection's name is the service's ID for it.
+//! Connections, channels and consumers for the protocols that RabbitMQ supports. A connection's name is its ID in the service.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -48,7 +48,7 @@ pub(super) async fn count_channels(request: &Request, vhosts: &[Vhost]) -> Resul
         .sum())
 }
 
-/// Typed clients accept no null here, so an embedded client has an unspecified address.
+/// The connection's peer address. Typed clients reject null, so an embedded client gets the unspecified address.
 fn peer(connection: &Connection) -> SocketAddr {
     let unspecified = (Ipv4Addr::UNSPECIFIED, 0).into();
     connection.address.parse().unwrap_or(unspecified)

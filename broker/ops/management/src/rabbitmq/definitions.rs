@@ -11,9 +11,9 @@ use super::{Reply, bindings, cluster, exchanges, merged, no_content, policies, q
 use crate::model::{DestinationType, ListQuery};
 use crate::{Error, Kind, Result};
 
-/// In the order of their import.
+/// Kinds of definitions, in import order.
 const KINDS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
-/// These belong in the configuration, or have no counterpart.
+/// Kinds that are not imported: they belong in the configuration, or have no Mainstem equivalent.
 const SKIPPED: [&str; 4] = ["users", "permissions", "topic_permissions", "parameters"];
 /// An import ends after this many items have failed.
 const MAX_FAILURES: usize = 100;
@@ -37,7 +37,7 @@ pub(super) async fn export(request: Request) -> Reply {
             .await?
             .items;
         let mut all_bindings = bindings::declared(&request, vhost).await?;
-        // The others belong to a connection or to the broker, and cannot be declared.
+        // Exclusive and `amq.` queues belong to a connection or to the broker, and cannot be declared.
         all_queues.retain(|queue| !queue.exclusive && !queue.name.starts_with("amq."));
         let names: HashSet<_> = all_queues.iter().map(|queue| &queue.name).collect();
         all_bindings.retain(|binding| {
@@ -72,7 +72,8 @@ pub(super) async fn export(request: Request) -> Reply {
     Ok(request.one(merged(all.collect(), cluster::versions())))
 }
 
-/// As in RabbitMQ, an item that fails does not end the import, and an existing queue or exchange stays as it is.
+/// Imports definitions. As in RabbitMQ, a failed item does not end the import, and an existing queue or exchange is left
+/// unchanged.
 pub(super) async fn import(request: Request, body: Bytes) -> Reply {
     request.actor.require(Role::Administrator)?;
     let (all, mut skipped) = (Fields::parse(&body)?, Vec::new());
@@ -98,7 +99,7 @@ pub(super) async fn import(request: Request, body: Bytes) -> Reply {
                 }
                 Err(error) => {
                     failures.push(error.kind.with(format!("{kind}[{index}]: {error}")));
-                    // Each further item would wait for its own timeout.
+                    // Stop if the cluster is unavailable: each further item would wait for its own timeout.
                     if matches!(error.kind, Kind::Unavailable | Kind::Timeout)
                         || failures.len() == MAX_FAILURES
                     {
@@ -132,7 +133,7 @@ pub(super) async fn import(request: Request, body: Bytes) -> Reply {
     Ok(request.one(json!({ "warning": warnings.join("; ") })))
 }
 
-/// The error of an import. It has the status of the last failure, which may have ended it.
+/// Combines an import's failures into one error. It has the status of the last failure, which may have ended the import.
 fn summary(failures: &[Error], conclusion: &str) -> Error {
     let kind = failures
         .last()
@@ -143,9 +144,9 @@ fn summary(failures: &[Error], conclusion: &str) -> Error {
         .with(format!("{}; {conclusion}", reasons.join("; ")))
 }
 
-/// Returns the conflict if a queue or exchange exists with other settings.
+/// Imports one item. Returns the conflict if a queue or exchange already exists with other settings.
 async fn import_one(request: &Request, kind: &str, mut item: Fields) -> Result<Option<Error>> {
-    // A PUT has the opposite default.
+    // Imported items are durable by default, unlike those declared by a PUT.
     if item.0.get("durable").is_none_or(Value::is_null) {
         item.0.insert("durable".to_owned(), true.into());
     }

@@ -17,7 +17,7 @@ const MAX_COLUMNS: usize = 128;
 
 pub(super) struct Listing<'a> {
     request: &'a Request,
-    /// The number, from 1, and the size.
+    /// Page number, starting at 1, and page size.
     page: Option<(usize, usize)>,
     text: String,
     pattern: Option<Pattern>,
@@ -42,7 +42,7 @@ impl Request {
             text: String::new(),
             pattern: None,
         };
-        // As in RabbitMQ, only pages are filtered.
+        // As in RabbitMQ, the name filter applies only to paged requests.
         let Some(page) = self.query("page") else {
             return Ok(listing);
         };
@@ -57,7 +57,7 @@ impl Request {
         listing.page = Some((page, size));
         match self.query("name").unwrap_or_default() {
             name if self.flag("use_regex") => {
-                // Patterns with look-around take no flags.
+                // Patterns with look-around do not accept flags, so fall back to a case-sensitive match.
                 let pattern = Pattern::new(&format!("(?i){name}")).or_else(|_| Pattern::new(name));
                 listing.pattern = Some(pattern.map_err(|error| Kind::Invalid.with(error))?);
             }
@@ -70,7 +70,7 @@ impl Request {
         Json(self.columns(item)).into_response()
     }
 
-    /// The first item if the path has a `name`, and otherwise the list.
+    /// Responds with the first item if the path has a `name`, otherwise with the whole list.
     pub(super) fn one_or_all(
         &self,
         what: &str,
@@ -83,7 +83,7 @@ impl Request {
         })
     }
 
-    /// Whether the response needs a statistic that takes extra work.
+    /// Whether the response must include `field`, a statistic that is costly to compute.
     pub(super) fn wants(&self, field: &str) -> bool {
         let names = |parameter| self.query(parameter).map(|fields| fields.contains(field));
         !self.flag("disable_stats") && (names("columns") != Some(false) || names("sort") == Some(true))
@@ -96,7 +96,7 @@ impl Request {
         let mut picked = json!({});
         for column in columns.split(',').take(MAX_COLUMNS) {
             if let Some(value) = lookup(&item, column) {
-                // Each step is an object in `item`, so it is one or absent here.
+                // Indexing cannot panic: each path prefix is an object in `item`, so in `picked` it is an object or absent.
                 *column
                     .split('.')
                     .fold(&mut picked, |parent, name| &mut parent[name]) = value.clone();
@@ -124,7 +124,8 @@ impl Listing<'_> {
             .map(|(page, size)| ((page - 1).saturating_mul(size), size))
     }
 
-    /// Filters, sorts and pages all items. Each is encoded at once, because a `Value` takes many times its text's memory.
+    /// Filters, sorts and pages all items. Each is encoded immediately, because a `Value` takes many times the memory of its
+    /// text.
     #[expect(
         clippy::disallowed_methods,
         reason = "handlers share the multi-threaded services runtime with Kafka clients"
@@ -165,7 +166,7 @@ impl Listing<'_> {
         to_raw_value(&self.request.columns(item)).unwrap_or_default()
     }
 
-    /// `items` are those of the [window](Self::window).
+    /// Builds the response from `items`, which are already limited to the [window](Self::window).
     pub(super) fn page(
         &self,
         items: Vec<Box<RawValue>>,

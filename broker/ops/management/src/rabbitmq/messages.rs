@@ -16,7 +16,7 @@ use super::request::{DEFAULT_VHOST, Fields, Request};
 use crate::access::audit::audit_publish;
 use crate::{Error, Kind, Result};
 
-/// Per request. It also ends once it holds [`buffer_limit`] bytes.
+/// Maximum messages per get request. A request also ends once it holds [`buffer_limit`] bytes.
 const MAX_MESSAGES: usize = 1000;
 
 pub(super) async fn publish(request: Request, body: Bytes) -> Reply {
@@ -91,7 +91,7 @@ fn properties<'a>(given: &'a Fields, headers: Option<&'a [u8]>) -> Result<Proper
     })
 }
 
-/// Requeueing is a change too: it counts against a queue's delivery limit.
+/// Gets messages from a queue. Even a requeue is audited as a change, because it counts against the queue's delivery limit.
 pub(super) async fn get(request: Request, body: Bytes) -> Reply {
     let (actor, queue, fields) = (
         request.vhost()?.actor,
@@ -132,7 +132,7 @@ pub(super) async fn get(request: Request, body: Bytes) -> Reply {
         .iter()
         .map(|message| render(message, allows_text, truncate))
         .collect();
-    // No query parameter may hide messages that were just consumed.
+    // Skip the `columns` filter: no query parameter may hide messages that were just consumed.
     Ok(Json(rendered).into_response())
 }
 
@@ -142,7 +142,7 @@ fn render(message: &Message, allows_text: bool, truncate: usize) -> Value {
         Ok(text) if allows_text => (text.to_owned(), "string"),
         _ => (BASE64_STANDARD.encode(shown), "base64"),
     };
-    // RabbitMQ encodes no properties as an empty list.
+    // RabbitMQ encodes empty properties as an empty list.
     let properties = message
         .properties
         .get("amqp")

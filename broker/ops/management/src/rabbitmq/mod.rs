@@ -29,7 +29,7 @@ pub(crate) use self::activity::Collect;
 use self::rates::Rates;
 use crate::{Error, Kind, Result, Service};
 
-/// The release whose API this is. Clients enable features by it.
+/// The RabbitMQ version that this API reports. Clients enable features based on it.
 const VERSION: &str = "4.2.5";
 
 #[derive(Clone)]
@@ -132,7 +132,7 @@ pub fn app(service: &Arc<Service>) -> App {
     }
 }
 
-/// Of an operator's requests, only a publish has a large body.
+/// Returns the role required before a large body is read. Only a publish allows an operator a large body.
 fn body_role(head: &Parts) -> Role {
     // The only POST below an exchange is `publish`.
     if head.method == "POST" && head.uri.path().starts_with("/api/exchanges/") {
@@ -164,7 +164,7 @@ impl IntoResponse for Failure {
     }
 }
 
-/// The response to a PUT, given a lookup that preceded the change.
+/// The response to a PUT: 201 if the lookup before the change found nothing, otherwise 204.
 fn stored<T>(before: &Result<T>) -> Response {
     match before {
         Err(error) if error.kind == Kind::NotFound => StatusCode::CREATED.into_response(),
@@ -176,7 +176,7 @@ fn no_content() -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// The fields of two objects.
+/// Merges the fields of `more` into `object`.
 fn merged(mut object: Value, more: Value) -> Value {
     if let (Some(object), Value::Object(more)) = (object.as_object_mut(), more) {
         object.extend(more);

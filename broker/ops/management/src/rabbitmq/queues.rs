@@ -16,7 +16,7 @@ use super::{Reply, merged, no_content, stored};
 use crate::model::{ListQuery, NewQueue, Queue, QueueCounts};
 use crate::{Kind, Result};
 
-/// A longer list is not read twice to get its first rates.
+/// Longest list that is read a second time to obtain its first rates.
 const MAX_RESAMPLED: usize = 500;
 
 pub(super) struct Row<'a> {
@@ -43,7 +43,8 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Waits until a second read will have rates, if the first lacks some. A rate of zero would make an autoscaler scale down.
+/// If some rows have no rates yet, waits until a second read will have them, and returns `true`. A rate of zero would make an
+/// autoscaler scale down.
 async fn await_rates(request: &Request, rows: &[Row<'_>]) -> bool {
     let lacks_rates = |row: &Row<'_>| {
         row.rates.is_none()
@@ -63,7 +64,7 @@ async fn await_rates(request: &Request, rows: &[Row<'_>]) -> bool {
 
 pub(super) async fn list(request: Request) -> Reply {
     let (listing, vhosts) = (request.listing()?, request.vhosts()?);
-    // In the service's order, only the queues on the page are read.
+    // If the requested order is the service's own, only the queues on the page need to be read.
     let is_in_order = !request.flag("sort_reverse")
         && request
             .query("sort")
@@ -84,7 +85,7 @@ pub(super) async fn list(request: Request) -> Reply {
     })
 }
 
-/// The rows of the window, or all, and the numbers of matching and of all queues.
+/// Returns the rows in `window`, or all rows, with the counts of matching queues and of all queues.
 async fn read<'a>(
     request: &Request,
     vhosts: &'a [Vhost],
@@ -124,7 +125,8 @@ async fn read<'a>(
     Ok((rows, filtered, total))
 }
 
-/// Autoscalers, which ask for queues by name or pattern, would take absent counts for an empty queue.
+/// Fails if a queue has no counts. Autoscalers, which query queues by name or pattern, would treat missing counts as an empty
+/// queue.
 fn require_counts(row: &Row<'_>) -> Result<()> {
     match row.queue.counts {
         Some(_) => Ok(()),
@@ -144,7 +146,7 @@ pub(super) async fn show(request: Request) -> Reply {
     Ok(request.one(renderer(&request, &vhosts, activities)?(&row)))
 }
 
-/// By virtual host. The rows of each are adjacent.
+/// Fetches the activity of each virtual host. Rows of the same virtual host must be adjacent.
 async fn activities(request: &Request, mut rows: &[Row<'_>]) -> Result<HashMap<String, Activity>> {
     let mut all = HashMap::new();
     while let Some(Row { vhost, .. }) = rows.first() {

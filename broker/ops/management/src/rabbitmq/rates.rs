@@ -1,4 +1,4 @@
-//! Message rates, from the counters that earlier requests saw. Nothing is sampled while nobody asks.
+//! Message rates, computed from the counters that earlier requests read. Nothing is sampled between requests.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-/// How long a request waits for a second sample if it took the first. Shorter spans give no rate.
+/// Minimum time between two samples for a rate. A request that took the first sample waits this long for a second.
 pub(super) const MIN_SPAN: Duration = Duration::from_millis(500);
 /// Frequent requests get the average over one to two such intervals.
 const INTERVAL: Duration = Duration::from_secs(5);
 const MAX_AGE: Duration = Duration::from_secs(120);
 const MAX_SERIES: usize = 200_000;
 
-/// Counters that restart together, which the first one shows.
+/// Counters that reset together. A decrease of the first one indicates a reset.
 pub(super) type Counters = [u64; 3];
 type Sample = (Instant, Counters);
 
@@ -29,7 +29,7 @@ struct Samples {
 }
 
 impl Rates {
-    /// Messages per second; `None` without a usable earlier sample.
+    /// Records a sample, and returns the rates in messages per second. `None` without a usable earlier sample.
     pub(super) fn observe(
         &self,
         account: &str,

@@ -51,7 +51,7 @@ impl FromRequestParts<State> for Request {
 }
 
 impl Request {
-    /// A parameter that some of the handler's routes have.
+    /// Returns a path parameter that only some of the handler's routes have.
     pub(super) fn optional(&self, name: &str) -> Option<&str> {
         match (name, self.path.get(name)?.as_str()) {
             ("exchange" | "destination", "amq.default") => Some(""),
@@ -63,7 +63,7 @@ impl Request {
         self.optional(name).unwrap_or_default()
     }
 
-    /// An empty value counts as none.
+    /// Returns a query parameter, treating an empty value as absent.
     pub(super) fn query(&self, name: &str) -> Option<&str> {
         self.query
             .get(name)
@@ -76,7 +76,8 @@ impl Request {
             .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    /// As in AMQP, `/` is the user's own account. The system account is no virtual host, so its users get the global one.
+    /// The account for the virtual host `/`: as in AMQP, the user's own. The system account is not a virtual host, so its users
+    /// get the global account.
     fn default_account(&self) -> &str {
         match &self.actor.account().name {
             own if *own == self.service.system_account => GLOBAL_ACCOUNT,
@@ -84,7 +85,7 @@ impl Request {
         }
     }
 
-    /// Another user's virtual host looks like a missing one.
+    /// Resolves a virtual host for the actor. One that it may not access is reported as not found.
     pub(super) fn enter(&self, name: &str) -> Result<Vhost> {
         let account = if name == DEFAULT_VHOST {
             self.default_account()
@@ -105,7 +106,7 @@ impl Request {
         self.enter(self.optional("vhost").unwrap_or(DEFAULT_VHOST))
     }
 
-    /// The one in the path, or else all that the actor can enter.
+    /// The virtual host in the path, or else all that the actor may access.
     pub(super) fn vhosts(&self) -> Result<Vec<Vhost>> {
         if let Some(name) = self.optional("vhost") {
             return Ok(vec![self.enter(name)?]);

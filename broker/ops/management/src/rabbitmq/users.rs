@@ -22,7 +22,7 @@ pub(super) async fn whoami(request: Request) -> Reply {
     Ok(request.one(render(request.actor.name(), Some(request.actor.role()))))
 }
 
-/// The user's permissions in each of these virtual hosts that it has access to.
+/// Iterates over those of `vhosts` that the user may access, with its permissions in each.
 fn grants<'a>(
     user: &'a UserConfig,
     vhosts: &'a [Vhost],
@@ -42,7 +42,7 @@ fn grants<'a>(
         })
 }
 
-/// The user in the path, or else all. Only the system account sees those of other virtual hosts.
+/// Returns the user in the path, or else all users. Only the system account sees the users of other virtual hosts.
 fn select<'a>(request: &Request, users: &'a Authenticator, vhosts: &[Vhost]) -> Result<Vec<&'a UserConfig>> {
     request.actor.require(Role::Administrator)?;
     let only = request.optional("user");

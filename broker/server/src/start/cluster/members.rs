@@ -1,4 +1,4 @@
-//! Which nodes there are, and where: by asking addresses, and by what the cluster has written down.
+//! Tracks the cluster's nodes and their addresses, from discovery and from the replicated membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,30 +9,31 @@ use mainstem_transport::{NodeId, Transport};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
-/// Tells transport and links of the other nodes.
+/// Keeps the peer lists of the transport and the live links up to date.
 pub(in crate::start) struct Members {
     own: NodeId,
     transport: Arc<Transport>,
     live: Arc<Cluster>,
     known: Mutex<Known>,
-    /// One of the members was met.
+    /// Notified when discovery reports the reachable nodes.
     met: Notify,
-    /// The other members, for the next start.
+    /// The other members, to be saved for the next start.
     kept: watch::Sender<BTreeMap<NodeId, String>>,
 }
 
 #[derive(Default)]
 struct Known {
-    /// Who is there, with the address that leads there.
+    /// Reachable nodes, with the address at which each was reached.
     seen: BTreeMap<NodeId, String>,
-    /// Members of the cluster, where they were last.
+    /// Cluster members, with their last known addresses.
     members: BTreeMap<NodeId, String>,
-    /// The cluster has a new name, by which no member was met yet: whoever else is there may be of another one.
+    /// Set after a cluster rename until a known member is reached under the new name. Until then, other reachable nodes may
+    /// belong to a different cluster.
     is_renamed: bool,
 }
 
 impl Members {
-    /// `remembered`: where the other members were when the node stopped.
+    /// `saved` holds the other members' addresses from the previous run.
     pub(super) fn new(
         transport: &Arc<Transport>,
         live: &Arc<Cluster>,
@@ -46,7 +47,7 @@ impl Members {
             met: Notify::new(),
             kept: watch::Sender::new(remembered.clone()),
             known: Mutex::new(Known {
-                // A node without others has nobody to wait for.
+                // A node without peers has no member to wait for.
                 is_renamed: is_renamed && !remembered.is_empty(),
                 members: remembered,
                 ..Known::default()
@@ -54,24 +55,24 @@ impl Members {
         })
     }
 
-    /// The other members, whenever they change.
+    /// Subscribes to changes of the other members and their addresses.
     pub(super) fn to_remember(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.kept.subscribe()
     }
 
-    /// The other members, and where they were last.
+    /// Returns the other members and their last known addresses.
     pub(super) fn remembered(&self) -> BTreeMap<NodeId, String> {
         self.kept.borrow().clone()
     }
 
-    /// Where nodes may be: the addresses of the configuration, and where the other members were last.
+    /// Returns the addresses to probe: those configured, and the other members' last known ones.
     pub(super) fn addresses(&self, options: &ClusterOptions) -> Vec<String> {
         let mut addresses: BTreeSet<String> = options.peers.iter().cloned().collect();
         addresses.extend(self.remembered().into_values());
         addresses.into_iter().collect()
     }
 
-    /// Returns when it is certain that a cluster with a new name is the same one.
+    /// Waits until a known member confirms that the renamed cluster is the same cluster.
     pub(super) async fn are_the_same(&self) {
         while self.lock().is_renamed {
             self.met.notified().await;
@@ -82,7 +83,7 @@ impl Members {
         self.known.lock()
     }
 
-    /// Who answered first. Whoever looked longer knows more.
+    /// Records the result of a startup probe, unless reachable nodes are already known, since discovery has better information.
     pub(super) fn see_first(&self, seen: BTreeMap<NodeId, String>) {
         if self.lock().seen.is_empty() {
             self.set_seen(seen);
@@ -96,14 +97,14 @@ impl Members {
         self.tell(&known);
     }
 
-    /// Messages go to and from all nodes that were seen.
+    /// Whether the links to all reachable nodes are up.
     pub(super) fn are_linked(&self) -> bool {
         let known = self.lock();
         let mut others = known.seen.keys().filter(|id| **id != self.own);
         others.all(|id| self.live.is_linked(*id))
     }
 
-    /// Takes over who is part of the cluster, with the addresses that the nodes gave of themselves.
+    /// Applies the replicated membership, which has each node's self-reported address.
     pub(super) fn set_recorded(&self, recorded: &BTreeMap<NodeId, String>) {
         let mut known = self.lock();
         known.set_recorded(recorded);
@@ -137,11 +138,11 @@ impl Known {
     }
 
     fn set_recorded(&mut self, recorded: &BTreeMap<NodeId, String>) {
-        // A node that begins anew does not know yet who is part of the cluster.
+        // A node that has restarted without data does not know the membership yet.
         if recorded.is_empty() {
             return;
         }
-        // What a node says of itself may be a name that nobody else knows: where it was reached counts more.
+        // Prefer the address at which a node was reached: its self-reported name may not resolve for others.
         let place = |(id, said): (&NodeId, &String)| {
             let reached = self.seen.get(id).or_else(|| self.members.get(id));
             (*id, reached.unwrap_or(said).clone())
@@ -194,7 +195,7 @@ mod tests {
         assert_eq!(known.peers(), reached);
         known.set_recorded(&recorded);
         assert_eq!(known.peers(), reached);
-        // A member that is away stays where it was, and others are forgotten.
+        // An unreachable member keeps its last address, and unreachable non-members are forgotten.
         known.set_seen(places(&[]));
         assert_eq!(known.peers(), places(&[(1, "one:1"), (2, "10.0.0.2:1")]));
         known.set_recorded(&places(&[(1, "one:1")]));

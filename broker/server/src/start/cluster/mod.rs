@@ -1,4 +1,4 @@
-//! The node's part in a cluster: listening for other nodes, finding them, and telling everybody who is there.
+//! This node's cluster membership: the cluster listener, peer discovery, bootstrap, and advertising client addresses.
 
 mod members;
 mod names;
@@ -29,35 +29,35 @@ use super::data_dir::aside;
 use super::data_dir::identity::{self, Number};
 use super::data_dir::{recover, remembered};
 
-/// Groups that a node leads at most, where nobody says how many.
+/// Upper limit of the default number of Raft groups that a node leads.
 const MAX_GROUPS: usize = 8;
 
-/// The node's part in a cluster.
+/// This node's cluster transport, identity and background tasks.
 pub(super) struct Clustered {
     pub(super) transport: Arc<Transport>,
     pub(super) live: Arc<Cluster>,
     tls: Option<Tls>,
-    /// Where it listens for other nodes.
+    /// The cluster listener's bound address.
     pub(super) bound: SocketAddr,
-    /// Where other nodes reach this one, as it says of itself.
+    /// The address that this node advertises to its peers.
     address: String,
     pub(super) number: Number,
-    /// Where its data is, if it lost what it had, and is not part of the cluster again.
+    /// The data directory, if the node lost its data and has not yet rejoined the cluster.
     rejoins: Option<PathBuf>,
-    /// An operator has it go on alone.
+    /// Set if an operator has ordered a forced recovery as a single node.
     recovers: bool,
     pub(super) members: Arc<Members>,
-    /// What the node says of itself.
+    /// This node's handshake message.
     own: Hello,
     stop: watch::Sender<bool>,
     listening: Option<JoinHandle<()>>,
-    /// Looks who is there.
+    /// The task that probes for running peers at startup.
     reaching: Option<JoinHandle<()>>,
     pub(super) tasks: Vec<JoinHandle<()>>,
 }
 
 impl Clustered {
-    /// Listens for other nodes, which may open so many connections. `None`: the options name no cluster.
+    /// Starts the cluster listener, which accepts up to `max_connections`. Returns `None` if clustering is disabled.
     pub(super) fn start(
         options: &Options,
         front: &Arc<Front>,
@@ -149,13 +149,13 @@ impl Clustered {
         }))
     }
 
-    /// A node that was alone becomes the first one of a cluster. Where there is another one that has begun already, it does
-    /// not: what the two hold can not be put together.
+    /// Converts a standalone node into the first node of a cluster. Fails if a peer also has data, because the two data sets
+    /// cannot be merged.
     pub(super) async fn grow(&self, options: &Options) -> Result<(), StartError> {
         if !self.number.grows {
             return Ok(());
         }
-        // Others that do the same see that this one has begun.
+        // Announce this node as initialized, so that a peer that is converting at the same time detects the conflict.
         self.transport.set_hello(Hello {
             initialised: true,
             ..self.own.clone()
@@ -163,7 +163,7 @@ impl Clustered {
         for address in &options.cluster.peers {
             let answered = self.transport.hello(address, GREETING).await.ok();
             let other = answered.filter(|hello| {
-                // Machines may have the same name, and nodes that were alone have the same number.
+                // Compare ID, address and name: hosts may share a name, and all standalone nodes have the same ID.
                 let own = &self.own;
                 let is_own =
                     (hello.node_id, &hello.address, &hello.name) == (own.node_id, &own.address, &own.name);
@@ -187,7 +187,8 @@ impl Clustered {
         identity::keep(&super::streams::folder(options), &options.cluster.name).map_err(of_number)
     }
 
-    /// Finds the other nodes, begins the cluster if that falls to this node, and tells clients where they may turn to.
+    /// Starts peer discovery, bootstraps the cluster if this node is chosen to, and keeps clients informed of the other nodes'
+    /// addresses.
     pub(super) async fn run(
         &mut self,
         options: &ClusterOptions,
@@ -210,7 +211,7 @@ impl Clustered {
             None => false,
         };
         let own = Hello {
-            // A node that lost its folder begins no cluster, and does not help to: there is one that it belongs to.
+            // A node that lost its data already belongs to a cluster, so it must not bootstrap a new one or help to.
             initialised: initialised || self.rejoins.is_some(),
             ..self.own.clone()
         };
@@ -237,47 +238,47 @@ impl Clustered {
         self.tasks.push(tokio::spawn(names));
     }
 
-    /// Tells the other nodes where clients reach this one.
+    /// Advertises this node's client addresses to its peers.
     pub(super) fn tell_urls(&self, front: &Front) {
         self.live.set_urls(urls::of_clients(front));
     }
 
-    /// Connections to and from other nodes are made with this from now on.
+    /// Uses `tls` for future connections to and from peers.
     pub(super) fn renew(&self, tls: &Tls) {
         if let Some(own) = &self.tls {
             own.renew(tls);
         }
     }
 
-    /// Clients do not reach this node any more.
+    /// Stops advertising this node's client addresses.
     pub(super) fn hide_urls(&self) {
         self.live.set_urls(ClientUrls::default());
     }
 
-    /// Gives the links to the nodes that are there a moment to come up: as soon as clients are served here, others tell theirs of
-    /// this node.
+    /// Waits briefly for the links to running peers, because peers advertise this node to their clients as soon as it starts
+    /// serving.
     pub(super) async fn await_links(&mut self) {
         let reaching = self.reaching.take();
         let linked = async {
             if let Some(reaching) = reaching {
-                // It has an end of its own.
+                // The probe has its own timeout.
                 let _ = reaching.await;
             }
             while !self.members.are_linked() {
                 tokio::time::sleep(LINK_LOOK).await;
             }
         };
-        // Later is as good.
+        // On timeout, continue: the links will come up later.
         let _ = tokio::time::timeout(LINKING, linked).await;
     }
 
-    /// Who is there, at the addresses of the configuration and where the members were last.
+    /// Probes the configured addresses and the members' last known addresses for running nodes.
     pub(super) async fn present(&self, options: &ClusterOptions) -> Present {
         let addresses = self.members.addresses(options);
         mainstem_cluster::present(&self.transport, &addresses, &self.own, FINDING).await
     }
 
-    /// Nodes that take part in the cluster already. From now on they are reached.
+    /// Returns the running nodes that are already cluster members, and connects to them.
     async fn find_others(&self, options: &ClusterOptions) -> BTreeSet<NodeId> {
         if self.number.is_new || self.number.grows || self.recovers {
             return BTreeSet::new();
@@ -287,7 +288,7 @@ impl Clustered {
         present.members
     }
 
-    /// What the streams have to know of it.
+    /// Builds the stream service's cluster settings.
     pub(super) async fn for_streams(
         &self,
         options: &ClusterOptions,
@@ -316,7 +317,7 @@ impl Clustered {
         }
     }
 
-    /// Nothing comes in from other nodes any more, and nothing goes there.
+    /// Stops all traffic to and from peers.
     pub(super) async fn stop(&mut self) {
         self.live.set_peers(BTreeMap::new());
         self.transport.set_peers(BTreeMap::new());
@@ -325,16 +326,16 @@ impl Clustered {
             task.abort();
         }
         if let Some(listening) = self.listening.take() {
-            // It ends by itself when it has been told to stop.
+            // The listener task exits on the stop signal.
             let _ = listening.await;
         }
     }
 }
 
-/// How long another node may take to say who it is, before one that was alone begins a cluster.
+/// Timeout for a peer's handshake, while a standalone node checks whether it may start a cluster.
 const GREETING: Duration = Duration::from_secs(1);
 
-/// How long a node that starts again looks who is there.
+/// Timeout of the probe for running peers at startup.
 const FINDING: Duration = Duration::from_millis(500);
 
 pub(super) fn of_number(source: std::io::Error) -> StartError {
@@ -344,7 +345,7 @@ pub(super) fn of_number(source: std::io::Error) -> StartError {
     }
 }
 
-/// Takes the mark away when the node is part of its cluster again.
+/// Removes the rejoin marker once the cluster has added this node again.
 async fn rejoin(folder: PathBuf, streams: Arc<Streams>) {
     while !streams.is_known() {
         tokio::time::sleep(AGAIN).await;
@@ -355,11 +356,11 @@ async fn rejoin(folder: PathBuf, streams: Arc<Streams>) {
     }
 }
 
-/// How long a start waits for links to the nodes that are there, and how often it looks.
+/// How long startup waits for the links to running peers.
 const LINKING: Duration = Duration::from_millis(500);
 const LINK_LOOK: Duration = Duration::from_millis(5);
 
-/// Time between two tries to begin the cluster.
+/// Delay between bootstrap attempts, and between checks whether this node has rejoined.
 const AGAIN: Duration = Duration::from_millis(200);
 
 async fn discover(mut discovery: Discovery, streams: Option<Arc<Streams>>) {
@@ -372,7 +373,7 @@ async fn discover(mut discovery: Discovery, streams: Option<Arc<Streams>>) {
             tokio::time::sleep(AGAIN).await;
         }
     }
-    // Streams are stopped by their owner, not when this task ends.
+    // Release the streams now: their owner stops them, while this task keeps running.
     drop(streams);
     discovery.keep_looking().await;
 }
@@ -383,7 +384,8 @@ async fn listen_until(transport: Arc<Transport>, listener: TcpListener, stopped:
     }
 }
 
-/// Reaches who is there, so that all is ready between them when clients come: nodes tell theirs of this one at once.
+/// Finds the running peers early, so that links are up before clients arrive: peers advertise this node to their clients
+/// immediately.
 async fn reach(transport: Arc<Transport>, members: Arc<Members>, addresses: Vec<String>, own: Hello) {
     let present = mainstem_cluster::present(&transport, &addresses, &own, FINDING).await;
     members.see_first(present.nodes);
@@ -397,7 +399,7 @@ async fn follow_seen(members: Arc<Members>, mut seen: watch::Receiver<BTreeMap<N
 }
 
 pub(super) fn tls(files: &ClusterTls) -> Result<Tls, StartError> {
-    // Says more exactly what is wrong with the files.
+    // Called only for its more precise errors about the files.
     mainstem_net::tls::server_config(&files.settings())?;
     let read = |path: &Path| {
         std::fs::read(path)
@@ -418,7 +420,7 @@ pub(super) fn tls(files: &ClusterTls) -> Result<Tls, StartError> {
     })
 }
 
-/// All addresses are those of both families, as for clients.
+/// Binds the cluster listener. As for client ports, a wildcard address covers both IPv4 and IPv6.
 fn bind(listen: &str) -> Result<Listener, StartError> {
     let (host, port) = host_and_port(listen);
     Listener::bind(&ListenAddr { host, port }).map_err(|source| StartError::ListenForNodes {
@@ -427,8 +429,8 @@ fn bind(listen: &str) -> Result<Listener, StartError> {
     })
 }
 
-/// The advertised address, else the one that is bound. One that listens on all addresses names its host, and says (`true`) that
-/// this is a guess: the others reach it by the address that they know. The name stays the same, whatever they use.
+/// Returns the advertised address, or else the bound one. For a wildcard listener, returns the host name and `true`, which marks
+/// it as a guess: peers then use the address at which they reached this node. The returned address stays the same regardless.
 fn own_address(options: &ClusterOptions, bound: SocketAddr) -> (String, bool) {
     if let Some(advertise) = &options.advertise {
         return (advertise.clone(), false);

@@ -1,4 +1,4 @@
-//! Nodes that have the same name. They work, and nobody can tell them apart by it.
+//! Warns about nodes that share a name. They work correctly, but operators cannot address them by name.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use mainstem_cluster::{Cluster, PeerSnapshot};
 use mainstem_transport::NodeId;
 
-/// Time between two looks, and looks between two lines about the same.
+/// Interval between checks, and the number of checks after which an unchanged warning is repeated.
 const LOOK: Duration = Duration::from_secs(2);
 const AGAIN: usize = 300;
 
-/// Says which nodes have one name, now and then, while they have.
+/// Logs duplicate node names periodically for as long as they exist.
 pub(super) async fn watch(live: Weak<Cluster>, own: NodeId, name: String) {
     let mut said: Option<(BTreeMap<String, Vec<NodeId>>, usize)> = None;
     loop {
@@ -35,7 +35,7 @@ pub(super) async fn watch(live: Weak<Cluster>, own: NodeId, name: String) {
     }
 }
 
-/// Names that several nodes have which are there, each with the numbers of those.
+/// Returns each name that several running nodes share, with their IDs.
 fn shared(own: (NodeId, &str), peers: &[PeerSnapshot]) -> BTreeMap<String, Vec<NodeId>> {
     let mut named = BTreeMap::from([(own.1.to_owned(), vec![own.0])]);
     for peer in peers.iter().filter(|peer| peer.is_up) {
@@ -59,7 +59,7 @@ mod tests {
         };
         let peers = [peer(2, "b", true), peer(3, "a", true), peer(4, "b", false)];
         assert_eq!(shared((1, "a"), &peers), [("a".to_owned(), vec![1, 3])].into());
-        // One that was replaced is not there any more.
+        // A node that is down, such as a replaced one, does not count.
         assert!(shared((1, "c"), &peers).is_empty());
     }
 }

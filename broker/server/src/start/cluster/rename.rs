@@ -1,5 +1,4 @@
-//! A cluster that gets another name: its nodes go on with what they have, and with nobody who belongs to another cluster of that
-//! name.
+//! Cluster renames. Nodes keep their data, and refuse to join a different cluster that already has the new name.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,10 +12,10 @@ use crate::start::StartError;
 use crate::start::data_dir::identity;
 
 impl Clustered {
-    /// Takes the new name over, if there is one.
+    /// Adopts the new cluster name, if it has changed.
     ///
     /// # Errors
-    /// Another cluster has that name: what the two hold can not be put together.
+    /// A different cluster is running under that name, and the two data sets cannot be merged.
     pub(in crate::start) async fn rename(&mut self, options: &Options) -> Result<(), StartError> {
         if !self.number.is_renamed {
             return Ok(());
@@ -47,7 +46,7 @@ impl Clustered {
     }
 }
 
-/// Writes the new name down when it is certain that the cluster is the same one.
+/// Stores the new name once a known member has confirmed that this is the same cluster.
 async fn keep_name(members: Arc<Members>, folder: PathBuf, number: u64, name: String) {
     members.are_the_same().await;
     #[allow(clippy::disallowed_methods, reason = "once")]

@@ -1,4 +1,4 @@
-//! The other nodes as monitoring shows them.
+//! Describes the peers for monitoring, as nats-server routes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use front_nats::monitor::snapshot::{ClusterSnapshot, RouteSnapshot, Traffic};
 use mainstem_cluster::{Cluster, PeerSnapshot};
 use mainstem_config::options::ClusterOptions;
 
-/// How monitoring looks at the other nodes.
+/// Returns a function that takes a snapshot of the cluster for monitoring.
 pub(super) fn look(
     options: &ClusterOptions,
     address: &str,
@@ -58,7 +58,7 @@ fn route(rid: u64, peer: PeerSnapshot, configured: &[String]) -> RouteSnapshot {
     }
 }
 
-/// Both parts of `host:port`; port 0 where there is none that can be read.
+/// Splits `host:port`. A missing or invalid port becomes 0.
 pub(super) fn host_and_port(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let host = host.trim_start_matches('[').trim_end_matches(']');

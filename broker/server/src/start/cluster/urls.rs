@@ -1,12 +1,12 @@
-//! Where clients reach this node.
+//! The client addresses that this node advertises.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use front_nats::Front;
 use mainstem_cluster::ClientUrls;
 
-/// `host:port` by which clients reach this node: the advertised one, else the one bound. One that listens on all addresses has
-/// several; one that is not to be advertised has none.
+/// Returns each listener's `host:port`: the advertised address, or else the bound one. A wildcard listener has one per
+/// interface, and with `no_advertise` there are none.
 pub(super) fn of_clients(front: &Front) -> ClientUrls {
     if front.config.load().no_advertise {
         return ClientUrls::default();
@@ -43,7 +43,7 @@ fn urls(host: &str, port: u16, own_addresses: impl Fn() -> Vec<IpAddr>) -> Vec<S
     }
 }
 
-/// The addresses of all interfaces that others may reach, as nats-server lists them.
+/// Returns the externally reachable addresses of all interfaces, as nats-server lists them.
 fn own_addresses() -> Vec<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let addresses = interfaces.iter().map(if_addrs::Interface::ip);

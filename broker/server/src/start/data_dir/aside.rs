@@ -1,5 +1,5 @@
-//! The folder of a node of a cluster that is damaged: it is set aside, whole, and the process begins anew with an empty one and
-//! another number. Its peers have what it held. Nothing is ever deleted here.
+//! Quarantines a cluster node's damaged data directory. The process then restarts with an empty directory and a new node ID, and
+//! resynchronizes from its peers. No data is ever deleted here.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -12,20 +12,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::remembered;
 
-/// Stands in the name of what was set aside.
+/// Part of the name of every quarantined directory.
 const ASIDE: &str = "damaged";
 
-/// The file that says that the node lost its folder: it never begins a cluster, and waits to be taken in.
+/// Marker file of a node that lost its data. Such a node never bootstraps a cluster, and waits to be added.
 const REJOINS: &str = "rejoins";
 
-/// Folders that are set aside at most. More of them are a broken disk, and somebody has to look.
+/// Maximum number of quarantined directories. More indicate a failing disk, which needs an operator.
 const MOST: usize = 16;
 
-/// Puts all that is in the folder into another one next to it, or, where that can not be (the folder is a disk of its own),
-/// below it. Returns where it is now.
+/// Moves the data directory's contents to a sibling directory or, if that fails (as for a mount point), to a subdirectory.
+/// Returns the new location.
 ///
 /// # Errors
-/// It can not be moved, or there are too many already.
+/// The data cannot be moved, or there are too many quarantined directories.
 pub(in crate::start) fn set_aside(folder: &Path) -> io::Result<PathBuf> {
     if let Some(taken) = [beside(folder), below(folder)]
         .into_iter()
@@ -38,11 +38,11 @@ pub(in crate::start) fn set_aside(folder: &Path) -> io::Result<PathBuf> {
             place.display()
         )));
     }
-    // The mark comes first: a node that stops in between does not begin a cluster either.
+    // Write the marker first, so that a node that crashes midway does not bootstrap a cluster either.
     let new = with_suffix(folder, "new");
     let made = fs::create_dir_all(&new).and_then(|()| mark(&new));
     let renamed = made.and_then(|()| {
-        // It finds the others by that; where it is lost as well, they come by themselves.
+        // Copy the peer addresses for finding the cluster. If they are lost too, the peers will connect to this node.
         let _ = remembered::write(&new, &remembered::read(folder));
         let (aside, _) = beside(folder);
         fs::rename(folder, &aside)?;
@@ -53,14 +53,14 @@ pub(in crate::start) fn set_aside(folder: &Path) -> io::Result<PathBuf> {
     match renamed {
         Ok(aside) => Ok(aside),
         Err(_) => {
-            // Nothing is in it but the mark and a copy.
+            // The new directory only holds the marker and the copied peer file.
             let _ = fs::remove_dir_all(&new);
             move_below(folder)
         }
     }
 }
 
-/// Ends what [`set_aside`] was at when the process stopped.
+/// Completes a [`quarantine_dir`] that a crash interrupted.
 pub(in crate::start) fn recover(folder: &Path) -> io::Result<()> {
     let new = with_suffix(folder, "new");
     match folder.exists() || !new.join(REJOINS).exists() {
@@ -69,15 +69,15 @@ pub(in crate::start) fn recover(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// The node lost its folder, and is not part of its cluster again yet.
+/// Whether the node lost its data and has not yet rejoined its cluster.
 pub(in crate::start) fn is_rejoining(folder: &Path) -> bool {
     folder.join(REJOINS).exists()
 }
 
-/// The node is part of its cluster again.
+/// Removes the marker once the node has rejoined its cluster.
 ///
 /// # Errors
-/// The mark can not be removed.
+/// The marker cannot be removed.
 pub(in crate::start) fn rejoined(folder: &Path) -> io::Result<()> {
     match fs::remove_file(folder.join(REJOINS)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -85,7 +85,7 @@ pub(in crate::start) fn rejoined(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces this process by a new one with the same arguments, under the same process number. Returns only when that fails.
+/// Re-executes the program with the same arguments and process ID. Returns only on failure.
 pub(in crate::start) fn begin_anew() -> io::Error {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
@@ -95,7 +95,7 @@ pub(in crate::start) fn begin_anew() -> io::Error {
     }
 }
 
-/// The program that stands where this one stood: the system says ` (deleted)` behind its name after an upgrade.
+/// Strips the ` (deleted)` suffix that the kernel appends to the executable's path after an upgrade has replaced it.
 fn replaced(program: PathBuf) -> PathBuf {
     match program.as_os_str().as_bytes().strip_suffix(b" (deleted)") {
         Some(path) if !program.exists() => OsStr::from_bytes(path).into(),
@@ -134,7 +134,7 @@ fn sync_parent(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// A free name next to the folder, and how many of them are taken.
+/// Returns an unused quarantine path next to `dir`, and the number of existing ones.
 fn beside(folder: &Path) -> (PathBuf, usize) {
     let prefix = with_suffix(folder, ASIDE);
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -142,7 +142,7 @@ fn beside(folder: &Path) -> (PathBuf, usize) {
     (with_suffix(folder, &format!("{ASIDE}-{}", now())), count)
 }
 
-/// A free name below the folder, and how many of them are taken.
+/// Returns an unused quarantine path inside `dir`, and the number of existing ones.
 fn below(folder: &Path) -> (PathBuf, usize) {
     let count = count(folder, &folder.join(ASIDE));
     (folder.join(format!("{ASIDE}-{}", now())), count)
@@ -160,7 +160,7 @@ fn count(within: &Path, prefix: &Path) -> usize {
         .count()
 }
 
-/// `data` and `new`: `data.new`.
+/// Appends a suffix to the last path component: `data` and `new` give `data.new`.
 fn with_suffix(folder: &Path, suffix: &str) -> PathBuf {
     let mut name = folder.file_name().unwrap_or_default().to_os_string();
     name.push(".");

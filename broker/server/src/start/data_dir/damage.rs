@@ -1,4 +1,4 @@
-//! Damage on a node of a cluster: noticing it, and beginning anew without what is damaged.
+//! Detects damaged data on a cluster node, and restarts the process without it.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -14,18 +14,18 @@ use crate::logging::LogHandle;
 use crate::start::StartError;
 use crate::start::streams::{Live, Shown};
 
-/// Time between two looks for damage.
+/// Interval between checks for damage.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// There are other nodes, which have what this one loses: it knows some, or its configuration names them. One that has always been
-/// alone has nobody: what it has is kept, and read as far as it can be.
+/// Whether the node has known or configured peers, from which it can restore lost data. A node without peers keeps its damaged
+/// data, and serves what is still readable.
 pub(in crate::start) fn has_peers(options: &Options) -> bool {
     let cluster = &options.cluster;
     let is_named = || cluster.peers.len() > 1 || cluster.peers.iter().any(|peer| is_other(cluster, peer));
     cluster.listen.is_some() && (remembered::has_any(&crate::start::streams::folder(options)) || is_named())
 }
 
-/// It is certain that another node is meant. One that listens on all addresses may be called by any host.
+/// Whether `peer` certainly refers to another node. With a wildcard listener, any host name with the same port may be this node.
 fn is_other(cluster: &ClusterOptions, peer: &str) -> bool {
     let own = [&cluster.listen, &cluster.advertise];
     let is_own = |own: &String| {
@@ -37,7 +37,7 @@ fn is_other(cluster: &ClusterOptions, peer: &str) -> bool {
     !own.into_iter().flatten().any(is_own)
 }
 
-/// What was found to be damaged. A full disk is no damage.
+/// Returns the damage that made the store read-only, if any. A full disk is not damage.
 pub(in crate::start) fn of(store: &Storage) -> Option<StorageError> {
     store.read_only().filter(is_one)
 }
@@ -49,11 +49,11 @@ pub(in crate::start) fn is_one(error: &StorageError) -> bool {
     )
 }
 
-/// Returns when the process has to begin anew: the store takes nothing any more until it is opened again; or, on a node of a
-/// cluster, damage is met, or the folder turns out to be an older one, and there are peers: they may have come since the start.
+/// Resolves when the process must restart: the store rejects writes until it is reopened, or a cluster node with peers finds its
+/// data damaged or rolled back. Peers are checked each time, since they may have joined after startup.
 pub(in crate::start) async fn met(shown: &Shown, options: &Options, is_clustered: bool) -> StartError {
     loop {
-        // A reload may end streams and start others: none are held on to.
+        // Hold no handles between checks, because a reload may stop or replace the streams.
         if let Some(found) = shown.now().and_then(|live| found(&live, options, is_clustered)) {
             return found;
         }
@@ -78,7 +78,7 @@ fn found(live: &Live, options: &Options, is_clustered: bool) -> Option<StartErro
     Some(StartError::Damaged { what, folder })
 }
 
-/// Sets the damaged folder of a node of a cluster aside, and begins anew without it.
+/// Quarantines a cluster node's damaged data directory, and restarts the process without it.
 pub(in crate::start) fn begin_anew(what: &str, folder: &Path, log: &LogHandle) -> ExitCode {
     tracing::error!("{} is damaged: {what}", folder.display());
     let error = match aside::set_aside(folder) {
@@ -97,7 +97,7 @@ pub(in crate::start) fn begin_anew(what: &str, folder: &Path, log: &LogHandle) -
     Exit::IoError.into()
 }
 
-/// Begins anew with the same folder: what it holds is whole, and RocksDB takes nothing more until it is opened again.
+/// Restarts the process with the same data directory, which is intact: RocksDB only rejects writes until it is reopened.
 pub(in crate::start) fn open_again(why: &str, log: &LogHandle) -> ExitCode {
     tracing::warn!("restarting the broker to reopen its store: {why}");
     log.flush();

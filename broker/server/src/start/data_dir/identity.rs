@@ -1,5 +1,5 @@
-//! The number of a node, which it keeps as long as its data: `[b"MSNODE1\n"][number u64][name of its cluster][CRC32C u32]`,
-//! little-endian, in the file `node`.
+//! The node ID, which lives as long as the node's data. The file `node` holds `[b"MSNODE1\n"][node ID u64][cluster name][CRC32C
+//! u32]`, little-endian.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,21 +14,22 @@ const MAGIC: &[u8; 8] = b"MSNODE1\n";
 const FILE: &str = "node";
 const STARTS: &str = "starts";
 
-/// The number of a node.
+/// A node's ID, and the state of its data directory at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::start) struct Number {
     pub(in crate::start) number: u64,
-    /// It was made just now: there was none in the folder.
+    /// The ID was just generated, because the directory had none.
     pub(in crate::start) is_new: bool,
-    /// The folder is of a node that was alone until now: it is not part of the cluster before it is [kept](keep).
+    /// The directory belongs to a standalone node, and is not part of the cluster until [`adopt_into_cluster`].
     pub(in crate::start) grows: bool,
-    /// The cluster had another name when the node stopped. The folder keeps that until members are [met](rename) under the new one.
+    /// The configured cluster name differs from the stored one, which is [updated](rename) only after a member is reached under
+    /// the new name.
     pub(in crate::start) is_renamed: bool,
-    /// How often the node was started with this folder, this time included.
+    /// Number of starts with this directory, including this one.
     pub(in crate::start) starts: u64,
 }
 
-/// The number of a node that stores nothing: another one each time.
+/// Returns the identity of a client-only node, which gets a new ID on every start.
 fn fleeting() -> Number {
     Number {
         number: random(),
@@ -39,16 +40,16 @@ fn fleeting() -> Number {
     }
 }
 
-/// The number of a node that is alone. One that grows into a cluster keeps it, since its data knows it by that.
+/// The ID of every standalone node. A node keeps it when it converts to a cluster, because its data refers to it.
 const ALONE: u64 = 1;
 
-/// What stands in a folder that holds data.
+/// A file whose presence shows that the directory holds a store.
 const DATA: &str = "FORMAT";
 
-/// The number of the node, which is that of its folder.
+/// Loads the node's identity from its data directory, or creates one.
 ///
 /// # Errors
-/// The folder can not be read or written; [`StartError::Damaged`] where something of it is missing.
+/// The directory cannot be read or written; [`StartError::Damaged`] if part of it is missing.
 pub(in crate::start) fn of_options(options: &Options) -> Result<Number, StartError> {
     if !options.streams.enabled {
         return Ok(fleeting());
@@ -60,7 +61,7 @@ pub(in crate::start) fn of_options(options: &Options) -> Result<Number, StartErr
     };
     aside::recover(&folder).map_err(failed)?;
     let has_store = mainstem_storage::has_store(&folder);
-    // An earlier start ended before there was anything, as without a free port: the number was never used.
+    // An earlier start failed before it created the store, for example on a busy port, so its ID was never used.
     if !has_store && (!remembered::has_any(&folder) || aside::is_rejoining(&folder)) {
         forget(&folder).map_err(failed)?;
     }
@@ -79,10 +80,10 @@ pub(in crate::start) fn of_options(options: &Options) -> Result<Number, StartErr
     }
 }
 
-/// The number in the folder; a new one, if there is none.
+/// Reads the ID in `dir`, or generates and stores one if there is none.
 ///
 /// # Errors
-/// The file can not be read or written, or is damaged ([`InvalidData`](io::ErrorKind::InvalidData)).
+/// The file cannot be read or written, or is damaged ([`InvalidData`](io::ErrorKind::InvalidData)).
 fn of_folder(folder: &Path, cluster: &str) -> io::Result<Number> {
     fs::create_dir_all(folder)?;
     let file = folder.join(FILE);
@@ -100,7 +101,7 @@ fn of_folder(folder: &Path, cluster: &str) -> io::Result<Number> {
                 "file is damaged: restore it from a backup of the data directory; stream data is unaffected",
             )),
         },
-        // Of a node of a cluster, starts were counted.
+        // Only cluster nodes have a start counter, so the ID file was lost.
         Err(error) if error.kind() == io::ErrorKind::NotFound && folder.join(STARTS).exists() => {
             Err(io::Error::new(io::ErrorKind::InvalidData, "file is missing"))
         }
@@ -130,9 +131,9 @@ fn of_folder(folder: &Path, cluster: &str) -> io::Result<Number> {
     }
 }
 
-/// The folder has no number any more.
+/// Removes the node ID and the start counter.
 fn forget(folder: &Path) -> io::Result<()> {
-    // A count without a number is damage.
+    // Remove the counter first: a counter without an ID would count as damage.
     for file in [STARTS, FILE] {
         match fs::remove_file(folder.join(file)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -142,11 +143,11 @@ fn forget(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A node that is alone does not start with the folder of a node of a cluster: it knows its data by another number, and would
-/// miss what the others have.
+/// Checks that `dir` does not belong to a cluster node. A standalone node must not use it: the data refers to another node ID,
+/// and lacks what the peers hold.
 ///
 /// # Errors
-/// The folder is one of a cluster's.
+/// The directory belongs to a cluster node.
 pub(in crate::start) fn is_alone(folder: &Path) -> io::Result<()> {
     let cluster = match fs::read(folder.join(FILE)) {
         Ok(bytes) => decode(&bytes).map(|(_, cluster)| cluster.to_owned()),
@@ -162,19 +163,19 @@ pub(in crate::start) fn is_alone(folder: &Path) -> io::Result<()> {
     )))
 }
 
-/// The folder of a node that was alone is one of the cluster's from now on.
+/// Marks a standalone node's directory as belonging to `cluster`.
 pub(in crate::start) fn keep(folder: &Path, cluster: &str) -> io::Result<()> {
     rename(folder, ALONE, cluster)?;
     record_start(folder, 1)
 }
 
-/// The cluster of the node with this number is called so from now on.
+/// Stores the node ID with a new cluster name.
 pub(in crate::start) fn rename(folder: &Path, number: u64, cluster: &str) -> io::Result<()> {
     write(&folder.join(FILE), &encode(number, cluster))
 }
 
-/// The number of this start, by the file `starts`: `[count u64][CRC32C u32]`, little-endian. What can not be read counts as none: then
-/// the cluster knows of a later one.
+/// Returns the number of this start, from the file `starts`: `[count u64][CRC32C u32]`, little-endian. An unreadable file counts
+/// as 0, and the cluster then notices that it has seen a later start.
 fn next_start(folder: &Path) -> u64 {
     let before = fs::read(folder.join(STARTS))
         .ok()
@@ -182,7 +183,8 @@ fn next_start(folder: &Path) -> u64 {
     before.unwrap_or(0).saturating_add(1)
 }
 
-/// Call it after the store has passed its checks, so that a refused start changes no file, and before the cluster learns the number.
+/// Persists the start counter. Call it after the store has passed its checks, so that a refused start changes no file, and
+/// before the cluster learns the count.
 pub(in crate::start) fn record_start(folder: &Path, starts: u64) -> io::Result<()> {
     let mut bytes = starts.to_le_bytes().to_vec();
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
@@ -195,7 +197,7 @@ fn decode_starts(bytes: &[u8]) -> Option<u64> {
     is_whole.then(|| u64::from_le_bytes(*count))
 }
 
-/// Writes a file as a whole, or not at all. It is durable when this returns.
+/// Replaces a file atomically and durably.
 pub(in crate::start) fn write(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = file.with_extension("new");
     let mut out = File::create(&new)?;
@@ -208,7 +210,7 @@ pub(in crate::start) fn write(file: &Path, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Neither 0, which stands for none, nor the number of a node that was alone.
+/// Returns a random ID other than 0, which means none, and [`STANDALONE_ID`].
 fn random() -> u64 {
     rand::random::<u64>().max(ALONE + 1)
 }
@@ -253,7 +255,7 @@ mod tests {
         );
         let other = tempfile::tempdir().unwrap();
         assert_ne!(of_folder(other.path(), "a").unwrap().number, number);
-        // Until it is said, the cluster has its old name.
+        // The old name stays stored until `rename` is called.
         for _ in 0..2 {
             let renamed = of_folder(folder.path(), "b").unwrap();
             assert_eq!((renamed.number, renamed.is_renamed), (number, true));
@@ -271,13 +273,13 @@ mod tests {
         fs::write(folder.path().join(DATA), "data").unwrap();
         let grows = of_folder(folder.path(), "a").unwrap();
         assert_eq!((grows.number, grows.grows), (ALONE, true));
-        // Until it is kept, nothing is written.
+        // Nothing is written before `adopt_into_cluster`.
         is_alone(folder.path()).unwrap();
         assert_eq!(of_folder(folder.path(), "b").unwrap(), grows);
         keep(folder.path(), "a").unwrap();
         let kept = of_folder(folder.path(), "a").unwrap();
         assert_eq!((kept.number, kept.grows), (ALONE, false));
-        // A node of a cluster that lost its number is none that was alone.
+        // A cluster node that lost its ID file is not mistaken for a standalone node.
         fs::remove_file(folder.path().join(FILE)).unwrap();
         assert!(of_folder(folder.path(), "a").is_err());
     }
@@ -297,7 +299,7 @@ mod tests {
         let first = of_options(&options).unwrap();
         let second = of_options(&options).unwrap();
         assert!(first.is_new && second.is_new && first.number != second.number);
-        // Its data was there, and is gone.
+        // With saved peers, a missing store means that data was lost.
         let others = [(7, "127.0.0.1:2".to_owned())].into();
         remembered::write(folder.path(), &others).unwrap();
         assert!(matches!(of_options(&options), Err(StartError::Damaged { .. })));

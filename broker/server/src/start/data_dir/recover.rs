@@ -1,4 +1,4 @@
-//! An operator's order to go on alone, in a node's data folder until it was done: the file `recover`.
+//! The marker file `recover` in the data directory, by which an operator requests a forced recovery as a single node.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,25 +8,25 @@ use super::remembered;
 
 const FILE: &str = "recover";
 
-/// Orders that the node goes on alone when it is started next.
+/// Requests a forced recovery at the node's next start.
 ///
 /// # Errors
-/// The file can not be written.
+/// The file cannot be written.
 pub fn order(folder: &Path) -> io::Result<()> {
     File::create(folder.join(FILE))?.sync_all()?;
-    // Nobody is left who would have what this node loses.
+    // Forget the peers: none is left from which this node could restore lost data.
     remembered::forget(folder)
 }
 
-/// The node is to go on alone.
+/// Whether a forced recovery has been requested.
 pub(in crate::start) fn is_ordered(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }
 
-/// The node goes on alone.
+/// Removes the marker after the recovery.
 ///
 /// # Errors
-/// The file can not be removed: the next start would do it again.
+/// The file cannot be removed, so the next start would repeat the recovery.
 pub(in crate::start) fn done(folder: &Path) -> io::Result<()> {
     fs::remove_file(folder.join(FILE))?;
     File::open(folder)?.sync_all()

@@ -1,5 +1,5 @@
-//! Where the other members of the cluster were last, in the file `peers` of the data folder: `[b"MSPEERS1"]`, for each
-//! `[number u64][length u16][address]`, `[CRC32C u32]`, little-endian. Where there are no others there is no file.
+//! The other members' last known addresses, in the file `peers` of the data directory: `[b"MSPEERS1"]`, then `[node ID
+//! u64][length u16][address]` for each member, then `[CRC32C u32]`, little-endian. A node without peers has no such file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,18 +14,18 @@ use super::identity;
 const MAGIC: &[u8; 8] = b"MSPEERS1";
 pub(in crate::start) const FILE: &str = "peers";
 
-/// The node is one of several.
+/// Whether the node has saved peers.
 pub fn has_any(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }
 
-/// Nothing, if it can not be read: the others come by themselves.
+/// Returns the saved peers, or none if the file is unreadable: the peers will connect to this node anyway.
 pub(in crate::start) fn read(folder: &Path) -> BTreeMap<NodeId, String> {
     let bytes = fs::read(folder.join(FILE)).unwrap_or_default();
     decode(&bytes).unwrap_or_default()
 }
 
-/// Writes down where the others are, whenever that changes.
+/// Saves the peers' addresses whenever they change.
 pub(in crate::start) async fn keep(folder: PathBuf, mut members: watch::Receiver<BTreeMap<NodeId, String>>) {
     while members.changed().await.is_ok() {
         let (folder, peers) = (folder.clone(), members.borrow_and_update().clone());
@@ -38,7 +38,7 @@ pub(in crate::start) async fn keep(folder: PathBuf, mut members: watch::Receiver
 }
 
 /// # Errors
-/// The file can not be written or removed.
+/// The file cannot be written or removed.
 pub(in crate::start) fn write(folder: &Path, peers: &BTreeMap<NodeId, String>) -> io::Result<()> {
     match peers.is_empty() {
         true => forget(folder),
@@ -46,10 +46,10 @@ pub(in crate::start) fn write(folder: &Path, peers: &BTreeMap<NodeId, String>) -
     }
 }
 
-/// There are no others any more.
+/// Removes the file.
 ///
 /// # Errors
-/// The file can not be removed.
+/// The file cannot be removed.
 pub(in crate::start) fn forget(folder: &Path) -> io::Result<()> {
     match fs::remove_file(folder.join(FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -60,7 +60,7 @@ pub(in crate::start) fn forget(folder: &Path) -> io::Result<()> {
 fn encode(peers: &BTreeMap<NodeId, String>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     for (id, address) in peers {
-        // No host has a longer name.
+        // No valid address exceeds this length.
         if let Ok(len) = u16::try_from(address.len()) {
             bytes.extend_from_slice(&id.to_le_bytes());
             bytes.extend_from_slice(&len.to_le_bytes());

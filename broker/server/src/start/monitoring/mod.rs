@@ -1,4 +1,4 @@
-//! The port of monitoring: who shows what there, and with which certificate.
+//! Starts the monitoring port, with the routes and metrics of all components.
 
 pub(super) mod readiness;
 mod store_metrics;
@@ -19,14 +19,14 @@ use self::readiness::Readiness;
 use super::fronts::Others;
 use super::{StartError, announce, streams};
 
-/// What monitoring has to have for TLS; `None`: it does without.
+/// Returns the monitoring port's TLS configuration; `None` for plain HTTP.
 pub(super) fn tls(options: &Options) -> Result<Option<Arc<ServerConfig>>, TlsError> {
     let Some(tls) = options.nats.tls.as_ref().filter(|_| options.admin.tls) else {
         return Ok(None);
     };
     let mut tls = tls.clone();
     if options.personality == Personality::NatsServer {
-        // As there: who asks for metrics and health has no certificate.
+        // As in nats-server, monitoring clients need no certificate.
         (tls.verify, tls.verify_and_map) = (false, false);
     }
     server_config(&tls).map(Some)
@@ -58,7 +58,7 @@ pub(super) async fn start(
     front_nats::system::serve(front, &source, &registry);
     readiness::register(&mut registry, readiness, &front.node);
     let stopped = async move {
-        // An error means that the broker is gone.
+        // An error means that the broker has been dropped.
         let _ = stopping.wait_for(|stop| *stop).await;
     };
     let config = options.admin.clone();

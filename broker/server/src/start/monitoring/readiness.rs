@@ -1,5 +1,4 @@
-//! `/readyz` and `/livez`, for those who look after many processes: whether clients should be sent here, and whether this one is
-//! still at work.
+//! The `/readyz` and `/livez` probes: whether clients should be sent to this node, and whether the process is still responsive.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,8 +14,8 @@ use tokio::task::JoinHandle;
 /// A runtime that has not started a task for this long is stuck, not busy.
 const STUCK: Duration = Duration::from_secs(60);
 
-/// How far the broker is. Once it is ready it stays so until it leaves: a quorum that is lost concerns all nodes, and taking them
-/// out of service would leave clients with none.
+/// The broker's lifecycle stage. Once ready, it stays ready until shutdown: a lost quorum affects all nodes, and taking them out
+/// of service would leave clients with none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
@@ -30,7 +29,7 @@ enum Stage {
 pub(in crate::start) struct Readiness(watch::Sender<Stage>);
 
 impl Readiness {
-    /// Clients are served. They should come when the replicas have what they missed.
+    /// Marks the start of serving. The node becomes ready once its replicas have caught up.
     pub(in crate::start) fn serve(self: &Arc<Self>, streams: Option<Arc<Streams>>) {
         let Some(streams) = streams else {
             return self.pass(Stage::Starting, Stage::Ready);
@@ -44,13 +43,13 @@ impl Readiness {
                     tracing::info!("this node has caught up with all writes acknowledged before it started");
                     readiness.pass(Stage::CatchingUp, Stage::Ready);
                 }
-                // An error is impossible: the sender is here.
+                // Cannot fail, because this task holds the sender.
                 _ = stage.wait_for(|stage| *stage == Stage::Leaving) => {}
             }
         });
     }
 
-    /// Clients should go elsewhere from now on.
+    /// Marks the node as shutting down, so that clients are sent elsewhere.
     pub(in crate::start) fn leave(&self) {
         self.0.send_replace(Stage::Leaving);
     }
@@ -77,7 +76,7 @@ impl Readiness {
     }
 }
 
-/// Checks that a runtime makes progress, without waiting for it: each check looks at the task that an earlier one spawned.
+/// Checks that a runtime makes progress, without blocking on it: each check inspects the task that an earlier check spawned.
 struct Progress {
     runtime: Handle,
     ping: Mutex<Option<(JoinHandle<()>, Instant)>>,
@@ -95,7 +94,7 @@ impl Progress {
     }
 }
 
-/// Call it on the service runtime.
+/// Registers both probes. Must be called on the `services` runtime, which `/livez` monitors.
 pub(in crate::start) fn register(registry: &mut Registry, readiness: &Arc<Readiness>, node: &Arc<Node>) {
     let readiness = Arc::clone(readiness);
     registry.route(
@@ -116,7 +115,7 @@ pub(in crate::start) fn register(registry: &mut Registry, readiness: &Arc<Readin
             let node = Arc::clone(&node);
             let progress = services.check(Instant::now());
             async move {
-                // A thread that never answers keeps this one waiting, and who asks gives up.
+                // A stuck worker blocks this call, so the probe fails by timing out.
                 node.ask_all(|_| ()).await;
                 progress.map(|()| Reply::well())
             }

@@ -1,4 +1,4 @@
-//! What the store and its groups count, as metrics.
+//! Metrics of the store, the Raft groups and routing.
 
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::metrics::{Family, Histogram, MetricSource};
@@ -7,7 +7,6 @@ use mainstem_streams::Streams;
 
 use crate::start::streams::{Live, Shown};
 
-/// The source of these metrics.
 impl MetricSource for Shown {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
         Box::pin(async {
@@ -198,14 +197,15 @@ fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
     ]
 }
 
-/// Buckets of powers of two from the first to the last of `shown`; `scale` turns values into the metric's unit.
+/// Converts to a histogram with one bucket for each power of two whose exponent is in `exponents`. `scale` converts values to
+/// the metric's unit.
 fn histogram(counts: &Counts, scale: f64, shown: std::ops::Range<usize>) -> Histogram {
     let mut below = 0;
     let mut buckets = Vec::with_capacity(shown.len());
     for (power, count) in counts.buckets.iter().enumerate() {
         below += count;
         if shown.contains(&power) {
-            // Values of this bucket are below the power, so at most that.
+            // This bucket's values are below the power of two, so it is a valid inclusive upper bound.
             buckets.push(((1_u64 << power) as f64 * scale, below));
         }
     }

@@ -1,4 +1,4 @@
-//! Files that tell other programs about this process.
+//! The PID file and the ports file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,13 +11,13 @@ use serde::Serialize;
 
 use crate::start::StartError;
 
-/// Files to remove at the end.
+/// Files to remove at shutdown.
 #[derive(Default)]
 pub(in crate::start) struct Files(Vec<PathBuf>);
 
 impl Files {
     pub(in crate::start) fn remove(&self) {
-        // A device that was named in place of a file stays.
+        // Do not remove a device that was configured in place of a file.
         for path in self.0.iter().filter(|path| path.is_file()) {
             if let Err(error) = std::fs::remove_file(path) {
                 tracing::debug!("cannot remove {}: {error}", path.display());
@@ -26,7 +26,7 @@ impl Files {
     }
 }
 
-/// Where the process listens.
+/// The bound addresses of all listeners.
 pub(in crate::start) struct Listening {
     pub(in crate::start) front: front_nats::Listening,
     pub(in crate::start) mqtt: ports::Listening,
@@ -144,15 +144,15 @@ fn other_ports(options: &Options, listening: &Listening) -> BTreeMap<String, Vec
     ports
 }
 
-/// Writes the files that the options ask for. As in nats-server, a process without its ports file serves all the same.
+/// Writes the configured files. As in nats-server, failing to write the ports file is not fatal.
 ///
 /// # Errors
-/// The process id can not be written.
+/// The PID file cannot be written.
 pub(in crate::start) fn write(options: &Options, listening: &Listening) -> Result<Files, StartError> {
     let pid = std::process::id();
     let mut files = Files::default();
     if let Some(path) = &options.pid_file {
-        // In place: who may write the file may have no right to make another one beside it.
+        // Write in place: the process may be allowed to write the file, but not to create another in its directory.
         std::fs::write(path, pid.to_string()).map_err(|source| StartError::File {
             what: format!("Could not write pidfile: open {}", path.display()),
             source,
@@ -170,7 +170,7 @@ pub(in crate::start) fn write(options: &Options, listening: &Listening) -> Resul
     Ok(files)
 }
 
-/// Every address by which the listener is reached. One that is bound to all takes those of both families.
+/// Returns the listener's URLs. For a wildcard listener, lists every interface address, IPv4 and IPv6.
 fn urls(scheme: &str, addr: Option<SocketAddr>) -> Vec<String> {
     let Some(addr) = addr else { return Vec::new() };
     if !addr.ip().is_unspecified() {
@@ -182,7 +182,7 @@ fn urls(scheme: &str, addr: Option<SocketAddr>) -> Vec<String> {
         .collect()
 }
 
-/// Writes through a temporary name, so that a reader finds all of it or nothing.
+/// Writes to a temporary file and renames it, so that readers never see a partial file.
 fn put(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");

@@ -1,9 +1,9 @@
-//! Memory that the process may use: the machine's, or less where a control group says so.
+//! The memory available to the process: the machine's RAM, or a lower cgroup limit.
 
 use std::fs;
 use std::path::Path;
 
-/// Bytes of RAM that there are for this process.
+/// Returns the bytes of RAM available to this process.
 pub(in crate::start) fn available() -> u64 {
     let info = rustix::system::sysinfo();
     let all = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
@@ -11,8 +11,8 @@ pub(in crate::start) fn available() -> u64 {
     limit(Path::new("/sys/fs/cgroup"), &groups).map_or(all, |limit| limit.min(all))
 }
 
-/// The least limit of the groups that the process is in and of those above them, version 1 and 2. `groups`: see cgroups(7),
-/// `/proc/[pid]/cgroup`. In a container the path may be that of the host, and only the root is there.
+/// Returns the lowest memory limit of the process's cgroups and their ancestors, for cgroup v1 and v2. `groups` is the text of
+/// `/proc/[pid]/cgroup`; see cgroups(7). In a container, the path may be the host's, and only the root exists.
 fn limit(mounted: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -29,7 +29,7 @@ fn limit(mounted: &Path, groups: &str) -> Option<u64> {
     limits.min()
 }
 
-/// What is no number is no limit (`max`).
+/// Returns the lowest limit in `files` of `group` and its ancestors. A non-numeric value (`max`) means no limit.
 fn least(root: &Path, group: &Path, files: &[&str]) -> Option<u64> {
     let read = |file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
     let folders = group.ancestors().map(|above| root.join(above));
@@ -52,7 +52,7 @@ mod tests {
         };
         let limit = |groups: &str| limit(root.path(), groups);
         assert_eq!(limit(""), None);
-        // As systemd sets MemoryMax= of a service, and of its slice.
+        // The layout that systemd creates for `MemoryMax=` on a service and on its slice.
         put("system.slice/a.service/memory.max", "max\n");
         assert_eq!(limit("0::/system.slice/a.service\n"), None);
         put("system.slice/memory.max", "2000\n");
@@ -62,13 +62,13 @@ mod tests {
         put("system.slice/a.service/memory.high", "900\n");
         assert_eq!(limit("0::/system.slice/a.service\n"), Some(900));
         assert_eq!(limit("0::/other\n"), None);
-        // Version 1, with the path that the host knows.
+        // cgroup v1, with the host's path.
         put("memory/memory.limit_in_bytes", "500\n");
         let groups = "12:cpu,cpuacct:/x\n11:memory:/docker/0123\n1:name=systemd:/docker/0123\n0::/\n";
         assert_eq!(limit(groups), Some(500));
         put("memory/docker/0123/memory.limit_in_bytes", "400\n");
         assert_eq!(limit(groups), Some(400));
-        // In a container of version 2.
+        // cgroup v2 in a container.
         put("memory.max", "300\n");
         assert_eq!(limit("0::/\n"), Some(300));
     }

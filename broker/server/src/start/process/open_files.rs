@@ -1,4 +1,4 @@
-//! Open files: as many as the system allows. Some are kept for the store and other nodes, so that clients can not take them.
+//! Raises the open file limit, and reserves descriptors for the store and for peers, so that clients cannot exhaust them.
 
 use std::sync::Arc;
 
@@ -7,27 +7,28 @@ use mainstem_config::options::Options;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
 
-/// Connections of other nodes and of monitoring, the log, and what threads wait on: so many, or an eighth of few files.
+/// Descriptors reserved for peers, monitoring, the log and the runtimes. With a low limit, one eighth of it is reserved instead.
 const OF_OTHERS: usize = 256;
-/// What other nodes may open connections to at least: two nodes that come again before the old connections are gone.
+/// Minimum limit on inbound peer connections: enough for two nodes to reconnect before their old connections have closed.
 const LEAST_OF_NODES: usize = 20;
-/// One in so many of the clients' files is for connections that come or go: in a handshake, or told that there are too many.
+/// One in this many client descriptors is reserved for transient connections: those in a handshake, or being refused at the
+/// connection limit.
 const PASSING: usize = 16;
-/// Connections beyond which nobody asks why there can not be more.
+/// No warning is logged if the connection limit is at least this high.
 const MANY: usize = 65_536;
 
-/// How the open files of the process are shared out.
+/// The process's budget of file descriptors.
 pub(in crate::start) struct OpenFiles {
-    /// What the process may have open.
+    /// The process's open file limit.
     all: usize,
-    /// What of it connections of clients may take, those that come or go included.
+    /// The share for client connections, including transient ones.
     of_clients: usize,
-    /// Places for these, whichever port they came to.
+    /// One permit per client connection, shared by all listeners.
     places: Arc<Semaphore>,
 }
 
 impl OpenFiles {
-    /// Raises the limit of the process as far as it may, which Go does for nats-server.
+    /// Raises the soft limit to the hard limit, as the Go runtime does for nats-server.
     pub(in crate::start) fn raise(options: &Options) -> Self {
         let limit = getrlimit(Resource::Nofile);
         let raised = Rlimit {
@@ -36,7 +37,7 @@ impl OpenFiles {
         };
         let current = match setrlimit(Resource::Nofile, raised) {
             Ok(()) => limit.maximum,
-            // The limit stays as it was.
+            // The limit is unchanged.
             Err(_) => limit.current,
         };
         let all = current.and_then(|files| usize::try_from(files).ok());
@@ -57,17 +58,17 @@ impl OpenFiles {
         }
     }
 
-    /// Places for the connections of all listeners together.
+    /// Returns the connection permits that all listeners share.
     pub(in crate::start) fn places(&self) -> Arc<Semaphore> {
         Arc::clone(&self.places)
     }
 
-    /// Connections that other nodes may open.
+    /// Returns the limit on inbound connections from peers.
     pub(in crate::start) fn of_nodes(&self) -> usize {
         (self.all / 8).clamp(LEAST_OF_NODES, OF_OTHERS)
     }
 
-    /// Lowers the bound of connections to what there are files for.
+    /// Lowers `max_connections` to the number of available descriptors.
     pub(in crate::start) fn bound(&self, nats: &mut NatsConfig) {
         let most = (self.of_clients - self.of_clients / PASSING).max(1);
         let wanted = match nats.max_connections {
@@ -114,14 +115,14 @@ mod tests {
     #[test]
     fn clients_get_what_the_store_and_nodes_leave() {
         assert_eq!(clients(1 << 20, true, 65_536), 65_536);
-        // 1,575 of the store, 256 of others, and one in 16 of the rest.
+        // Minus 1,575 for the store, 256 reserved, and one in 16 of the rest.
         assert_eq!(clients(65_536, true, 65_536), 59_724);
         assert_eq!(clients(65_536, false, 65_536), 61_200);
-        // 0 is no bound.
+        // 0 means no limit.
         assert_eq!(clients(65_536, true, 0), 59_724);
         assert_eq!(clients(65_536, true, 100), 100);
         assert_eq!(clients(1024, true, 65_536), 601);
-        // Clients get half of the files at least.
+        // Clients get at least half of the descriptors.
         assert_eq!(clients(200, true, 65_536), 94);
         assert_eq!(clients(2, true, 65_536), 1);
         assert_eq!(clients(usize::MAX, true, 65_536), 65_536);

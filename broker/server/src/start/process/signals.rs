@@ -1,10 +1,10 @@
-//! Signals, as what they ask for.
+//! Maps Unix signals to broker actions.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// What the process was told.
+/// The action that a signal requests.
 pub(in crate::start) enum Trapped {
     Interrupt,
     Terminate,
@@ -13,7 +13,7 @@ pub(in crate::start) enum Trapped {
     Reload,
 }
 
-/// The signals that the broker answers.
+/// Listeners for the signals that the broker handles.
 pub(in crate::start) struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -33,7 +33,8 @@ impl Signals {
         })
     }
 
-    /// The next signal. Of several that wait, the one to become a lame duck is first: SIGTERM is sent behind it.
+    /// Waits for the next signal. If several are pending, the lame duck signal comes first, because launchers send SIGTERM right
+    /// after it.
     pub(in crate::start) async fn next(&mut self) -> Trapped {
         tokio::select! {
             biased;
@@ -45,7 +46,7 @@ impl Signals {
         }
     }
 
-    /// Returns when the process is told to stop, once more.
+    /// Waits for the next SIGINT or SIGTERM.
     pub(in crate::start) async fn another_stop(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,27 +1,27 @@
-//! What systemd is told of the process, where it asks for it (`Type=notify`). Elsewhere nobody is told.
+//! Status notifications for systemd's `Type=notify`. They are no-ops in any other environment.
 
 use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-/// How much longer than planned an end may take.
+/// Extra time requested beyond the planned shutdown duration.
 const MARGIN: Duration = Duration::from_secs(5);
 
-/// Clients are served, with the configuration as it is now.
+/// Reports that startup or a reload has completed.
 pub(in crate::start) fn ready() {
     tell(&[NotifyState::Ready]);
 }
 
-/// The configuration is read again; [`ready`] follows.
+/// Reports the start of a reload; [`ready`] must follow.
 pub(in crate::start) fn reloading() {
-    // Newer versions of systemd ask for the time, to tell this reload from one before.
+    // Newer systemd versions need a timestamp to distinguish this reload from earlier ones.
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),
         Err(error) => tracing::warn!("cannot notify systemd of the reload: {error}"),
     }
 }
 
-/// The process ends within this time: systemd waits as long, also where its own patience (`TimeoutStopSec`) is shorter.
+/// Reports that the process will exit within the given time. systemd waits that long even if `TimeoutStopSec` is shorter.
 pub(in crate::start) fn stopping(within: Duration) {
     let within = u32::try_from((within + MARGIN).as_micros()).unwrap_or(u32::MAX);
     tell(&[NotifyState::Stopping, NotifyState::ExtendTimeoutUsec(within)]);

@@ -1,4 +1,4 @@
-//! Streams: opening the store, starting what lives on it, and stopping it again.
+//! Opens the store, and starts and stops the stream service and everything built on it.
 
 mod settings;
 
@@ -29,16 +29,16 @@ use super::fronts::Others;
 use super::outlet::Fronts;
 use super::{StartError, http};
 
-/// How long tasks may take to end when a reload turns streams off.
+/// Time limit for tasks to finish when a reload disables streams.
 const ENDING: Duration = Duration::from_secs(5);
 
-/// Tasks between two looks at timers, for a thread that never rests.
+/// Number of tasks that a busy runtime thread runs between polls of timers and I/O.
 const TASKS_A_LOOK: u32 = 8;
 
-/// What nats-server puts its store into, below its folder.
+/// The subdirectory of `store_dir` in which nats-server keeps its store.
 const NATS_FOLDER: &str = "jetstream";
 
-/// Streams and their store, as monitoring looks at them.
+/// Handles to the running streams and their store, for monitoring.
 #[derive(Clone)]
 pub(super) struct Live {
     pub(super) store: Arc<Storage>,
@@ -46,7 +46,7 @@ pub(super) struct Live {
     pub(super) router: Arc<Router>,
 }
 
-/// Those that run now: a reload may end them, and start others.
+/// The currently running streams, if any. A reload may stop or replace them.
 #[derive(Clone, Default)]
 pub(super) struct Shown(Arc<Mutex<Option<Live>>>);
 
@@ -63,7 +63,7 @@ impl Shown {
         self.0.lock().clone()
     }
 
-    /// A damaged store is no good place to publish to.
+    /// Returns a health check that fails while the store is read-only.
     pub(super) fn health(&self) -> HealthCheck {
         let shown = self.clone();
         Arc::new(move |_| {
@@ -80,10 +80,10 @@ impl Shown {
     }
 }
 
-/// Servers whose folder nobody named.
+/// Maximum number of servers on a machine that use the default store directory and its numbered alternatives.
 const MAX_UNNAMED: usize = 64;
 
-/// Streams that run, and the store that they are on.
+/// The running stream service, its store, and the frontends attached to it.
 pub(super) struct Running {
     republisher: Arc<Republisher>,
     pub(super) store: Arc<Storage>,
@@ -98,11 +98,11 @@ pub(super) struct Running {
     kafka: Arc<front_kafka::Front>,
     http: http::Fronts,
     management: Arc<mainstem_management::Service>,
-    /// Its own, so that neither handshakes nor monitoring wait for streams, nor they for those.
+    /// A dedicated runtime, so that streams neither delay nor are delayed by handshakes and monitoring.
     runtime: Option<Runtime>,
 }
 
-/// Opens the store and starts streams, if the options ask for it. Whoever serves clients does so after this.
+/// Opens the store and starts streams, if they are enabled. Must run before clients are served.
 pub(super) async fn start(
     options: &Options,
     front: &Arc<Front>,
@@ -154,7 +154,7 @@ pub(super) async fn start(
         .enable_all()
         .build()
         .map_err(StartError::Threads)?;
-    // From here on the runtime ends where nothing waits for it.
+    // On an early return, the guard shuts the runtime down without blocking.
     let mut running = Starting(Some(runtime));
     let mut settings = service_options(&options.streams, &bounds);
     settings.reader_threads = pools.reader_threads();
@@ -288,7 +288,7 @@ pub(super) async fn start(
     }))
 }
 
-/// What came of opening the store of a folder.
+/// The result of opening the store in a directory.
 struct Opened {
     folder: PathBuf,
     bounds: Bounds,
@@ -300,7 +300,7 @@ async fn open_in(options: &Options, folder: PathBuf) -> Result<Opened, StartErro
     announce(&options.streams, &folder, &bounds);
     let opening = (options.streams.clone(), folder.clone());
     let jobs = options.limits.pools.storage_jobs();
-    // On a thread of its own: a large store takes its time, and signals are answered meanwhile.
+    // Open on a blocking thread, so that signals are still handled while a large store opens.
     #[allow(clippy::disallowed_methods, reason = "once, at the start")]
     let opened = tokio::task::spawn_blocking(move || open(&opening.0, &opening.1, jobs)).await;
     let store = opened.map_err(|panic| StartError::Streams(panic.to_string()))?;
@@ -311,8 +311,8 @@ async fn open_in(options: &Options, folder: PathBuf) -> Result<Opened, StartErro
     })
 }
 
-/// Opens the store of a node that is alone. Where nobody named a folder, all processes have the same one, and each but the first
-/// takes another.
+/// Opens a standalone node's store. In nats-server mode without `store_dir`, all processes default to the same directory, so a
+/// process that finds it locked uses a numbered alternative.
 async fn open_alone(options: &Options) -> Result<Opened, StartError> {
     let is_named = options.personality == Personality::Mainstem || options.data_dir != default_store_dir();
     let mut folder = folder(options);
@@ -344,12 +344,12 @@ async fn open_alone(options: &Options) -> Result<Opened, StartError> {
     }
 }
 
-/// Nothing was ever stored: opening the store makes it.
+/// Whether startup has no existing store to open.
 pub(super) fn is_new(options: &Options) -> bool {
     !options.streams.enabled || !mainstem_storage::has_store(&folder(options))
 }
 
-/// What a node of a cluster hands to others because it has no streams itself; `None`: it has some, or is alone.
+/// Sets up a client-only node, which forwards stream operations to its peers. Returns `None` outside a cluster.
 pub(super) fn hand_over(
     options: &Options,
     cluster: Option<&Clustered>,
@@ -371,7 +371,7 @@ pub(super) fn hand_over(
     Some(of_front)
 }
 
-/// A runtime that must not be dropped where something else runs.
+/// Shuts a runtime down in the background when dropped, because dropping it in async code would panic.
 struct Starting(Option<Runtime>);
 
 impl Starting {
@@ -391,7 +391,7 @@ impl Drop for Starting {
 }
 
 impl Running {
-    /// Answers what was taken in, notes where consumers are, and makes all of it durable.
+    /// Completes accepted requests, and durably saves the consumers' positions.
     pub(super) async fn stop(&self) {
         self.front.close();
         self.mqtt.set_store(None);
@@ -414,7 +414,7 @@ impl Running {
         }
     }
 
-    /// Takes over how much all streams may hold, which accounts have streams, and how much of them.
+    /// Applies new storage limits, the set of accounts with streams, and their limits.
     pub(super) fn reload(&self, old: &StreamsOptions, options: &StreamsOptions) {
         let bytes = |options: &StreamsOptions| (options.max_memory_bytes, options.max_store_bytes);
         if bytes(old) != bytes(options) {
@@ -443,14 +443,14 @@ impl Running {
         );
     }
 
-    /// Ends while the broker goes on: what was stored is closed, and can be opened again.
+    /// Stops streams while the broker keeps running, and closes the store so that it can be reopened.
     pub(super) async fn end(mut self) {
         self.stop().await;
         self.republisher.close();
         self.router.close();
         self.front.retire().await;
         if let Some(runtime) = self.runtime.take() {
-            // Its tasks hold the store.
+            // Wait for the runtime's tasks, which hold the store open.
             #[allow(clippy::disallowed_methods, reason = "once, at the end")]
             let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(ENDING)).await;
             if let Err(panic) = ended {
@@ -468,7 +468,7 @@ impl Drop for Running {
     }
 }
 
-/// Where the store is.
+/// Returns the store's directory.
 pub(super) fn folder(options: &Options) -> PathBuf {
     match options.personality {
         Personality::Mainstem => options.data_dir.clone(),
@@ -504,7 +504,7 @@ fn open(options: &StreamsOptions, folder: &Path, background_jobs: usize) -> Resu
     Ok(store)
 }
 
-/// Why streams do not start, with what can be done about it.
+/// Converts a failure of the stream service to start, adding advice for the operator.
 fn not_started(error: mainstem_streams::StartError, folder: &Path) -> StartError {
     match error {
         mainstem_streams::StartError::Storage(source) => StartError::Store {
@@ -516,7 +516,7 @@ fn not_started(error: mainstem_streams::StartError, folder: &Path) -> StartError
     }
 }
 
-/// What an operator can do about it.
+/// Returns advice for the operator on a storage error.
 fn advice(error: &StorageError, folder: &Path) -> String {
     match error {
         StorageError::Locked(_) => "stop the other process, or use another data_dir".to_owned(),

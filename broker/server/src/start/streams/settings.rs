@@ -1,4 +1,4 @@
-//! What the options say about streams: to the service, to the front, and in the log.
+//! Converts the stream options into settings for the stream service and the JetStream API, and logs them.
 
 use std::fs;
 use std::io;
@@ -11,14 +11,15 @@ use mainstem_streams::AccountLimits;
 use crate::start::StartError;
 use crate::start::process::memory;
 
-/// What all streams may hold.
+/// Storage limits for all streams together.
 pub(super) struct Bounds {
     pub(super) memory_bytes: u64,
     pub(super) store_bytes: u64,
 }
 
 impl Bounds {
-    /// The limits that were set; else what the store has, and three quarters of what is free.
+    /// Returns the configured limits. The defaults are 75% of memory, and the store's current size plus 75% of the free disk
+    /// space.
     pub(super) fn of(options: &StreamsOptions, folder: &Path) -> Result<Self, StartError> {
         fs::create_dir_all(folder).map_err(|source| StartError::File {
             what: format!("cannot create {}", folder.display()),
@@ -27,7 +28,7 @@ impl Bounds {
         let part = |bytes: u64| bytes / 4 * 3;
         let store_bytes = match options.max_store_bytes {
             Some(bytes) => bytes,
-            // What is there counts whole: a store that was started on a full disk goes on when there is room.
+            // Existing data counts in full, so that a store started on a full disk can continue once space is freed.
             None => used_bytes(folder) + part(free_bytes(folder)),
         };
         Ok(Self {
@@ -43,7 +44,7 @@ fn free_bytes(folder: &Path) -> u64 {
     rustix::fs::statvfs(folder).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Bytes of all files below a folder; what cannot be read counts nothing.
+/// Returns the total size of all files under `dir`, ignoring unreadable entries.
 fn used_bytes(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries
@@ -119,7 +120,7 @@ fn limits(account: &AccountStreams) -> AccountLimits {
     }
 }
 
-/// -1: no limit.
+/// Converts a limit to the form in which -1 means no limit.
 pub(super) fn signed(bytes: Option<u64>) -> i64 {
     bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
 }
@@ -150,7 +151,7 @@ pub(super) fn enabled(options: &StreamsOptions) -> Enabled {
     }
 }
 
-/// The lines that nats-server has, which client suites read.
+/// Logs nats-server's JetStream banner, which client test suites parse.
 pub(super) fn announce(options: &StreamsOptions, folder: &Path, bounds: &Bounds) {
     let folder = fs::canonicalize(folder).unwrap_or_else(|_: io::Error| folder.to_owned());
     tracing::info!("---------------- JETSTREAM ----------------");
@@ -171,7 +172,7 @@ pub(super) fn announce(options: &StreamsOptions, folder: &Path, bounds: &Bounds)
     }
 }
 
-/// It keeps them in `<account>/streams`.
+/// Whether `dir` holds nats-server's streams, which it stores in `<account>/streams`.
 fn has_streams_of_nats_server(folder: &Path) -> bool {
     let accounts = fs::read_dir(folder).into_iter().flatten().flatten();
     accounts
@@ -179,7 +180,7 @@ fn has_streams_of_nats_server(folder: &Path) -> bool {
         .any(|account| account.path().join("streams").is_dir())
 }
 
-/// Bytes as nats-server prints them: `5.78 GB`, by 1,024.
+/// Formats a size as nats-server does, in powers of 1,024: `5.78 GB`.
 pub(super) fn friendly(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 1024 {

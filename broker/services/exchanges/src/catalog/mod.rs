@@ -1,4 +1,4 @@
-//! All exchanges and bindings of an account, as the rows of its stream say.
+//! An account's exchanges and bindings, built by applying the rows of its stream.
 
 mod suspension;
 #[cfg(test)]
@@ -15,19 +15,19 @@ use crate::owners::Owners;
 use crate::row::{self, BindingRow, Id, Place, Row, To};
 use crate::view::Change;
 
-/// What whoever changes something has to know. Messages are routed by a [`View`](crate::view::View) of it.
+/// The indexes needed to validate and apply changes. Messages are routed by a separate [`View`](crate::view::View).
 #[derive(Debug)]
 pub(crate) struct Catalog {
     numbers: HashMap<Arc<str>, u64>,
     exchanges: BTreeMap<u64, Known>,
-    /// Rows, each as it is stored.
+    /// The encoded row of each binding.
     bindings: BTreeMap<Place, Arc<[u8]>>,
     seqs: HashMap<Id, u64>,
     by_target: BTreeSet<(Target, Place)>,
-    /// Of bindings, and of exchanges that have an alternate.
+    /// Owners of bindings, and of exchanges that have an alternate.
     owners: BTreeMap<Place, Owners>,
     suspended: BTreeSet<Place>,
-    /// Rows up to this sequence are in here.
+    /// The last applied sequence.
     pub(crate) last_seq: u64,
 }
 
@@ -36,12 +36,12 @@ pub(crate) struct Known {
     pub(crate) number: u64,
     pub(crate) name: Arc<str>,
     pub(crate) exchange: Arc<Exchange>,
-    /// How many bindings it has.
+    /// The number of bindings with this exchange as their source.
     pub(crate) bindings: usize,
 }
 
 impl Catalog {
-    /// What each account has. Others have to learn of it.
+    /// Creates a catalog with the predeclared exchanges, and appends their declarations to `changes`.
     pub(crate) fn new(changes: &mut Vec<Change>) -> Self {
         let mut catalog = Self {
             numbers: HashMap::default(),
@@ -64,7 +64,7 @@ impl Catalog {
         self.exchanges.get(self.numbers.get(name)?)
     }
 
-    /// In the order in which they were declared.
+    /// Iterates in declaration order.
     pub(crate) fn exchanges(&self) -> impl Iterator<Item = &Known> {
         self.exchanges.values()
     }
@@ -77,7 +77,7 @@ impl Catalog {
         self.bindings.len()
     }
 
-    /// The binding with this row.
+    /// Finds a binding by its encoded row.
     pub(crate) fn find(&self, source: u64, row: &[u8]) -> Option<Place> {
         let seq = *self.seqs.get(&row::binding_id(row))?;
         Some(Place { source, seq })
@@ -90,7 +90,7 @@ impl Catalog {
             .map(|(_, place)| *place)
     }
 
-    /// Another queue that something is bound to has the number of this one.
+    /// Whether another bound queue has the same name hash.
     pub(crate) fn has_clash(&self, queue: &str) -> bool {
         let place = self.bindings_to(To::Queue(queue).target()).next();
         let row = place.and_then(|place| self.bindings.get(&place));
@@ -98,7 +98,7 @@ impl Catalog {
         known.is_some_and(|known| known.to != To::Queue(queue))
     }
 
-    /// Bindings behind `after`, at most so many, and where each of them is.
+    /// Returns up to `limit` bindings after `after`, each with its row reference.
     pub(crate) fn page(&self, after: Option<Place>, most: usize) -> Vec<(Place, Binding)> {
         let from = after.map_or(Place { source: 0, seq: 0 }, |place| Place {
             seq: place.seq + 1,
@@ -127,7 +127,7 @@ impl Catalog {
         })
     }
 
-    /// Rows that are to be removed, with the exchanges that go with their last binding, and with those that go with theirs then.
+    /// Extends the rows to remove with the auto-delete exchanges that would lose their last binding, transitively.
     pub(crate) fn with_what_follows(&self, rows: Vec<Place>) -> Vec<Place> {
         let mut seen: HashSet<Place> = rows.iter().copied().collect();
         let mut lost: HashMap<u64, usize> = HashMap::default();
@@ -151,15 +151,15 @@ impl Catalog {
         all
     }
 
-    /// Takes over the next row. Returns the rows that count no more because of it, or because of those before it: all but the
-    /// bindings of exchanges among them.
+    /// Applies the next row. Returns the rows that are now obsolete, except for the bindings of deleted exchanges, which are
+    /// purged by subject.
     pub(crate) fn apply(&mut self, seq: u64, bytes: &[u8], changes: &mut Vec<Change>) -> Vec<Place> {
         self.last_seq = seq;
         match Row::decode(bytes) {
-            // Only somebody else would write this.
+            // Only an external writer could store a reserved name.
             Some(Row::Exchange(name, _)) if is_reserved(name) => vec![Place::of_exchange(seq)],
             Some(Row::Exchange(name, exchange)) => {
-                // Only where somebody else wrote to the stream.
+                // The exchange already exists only if an external writer stored this row.
                 let before = self.exchange(name).map(|known| known.number);
                 let dead = before.map(|number| self.remove_exchange(number, changes));
                 changes.push(self.add_exchange(number_of(seq), name, exchange));
@@ -215,7 +215,7 @@ impl Catalog {
         }
     }
 
-    /// `None`: it leads from or to an exchange that is gone.
+    /// Returns `None` if the source or destination exchange was deleted.
     fn add_binding(
         &mut self,
         place: Place,
@@ -256,7 +256,7 @@ impl Catalog {
         Some(())
     }
 
-    /// Removes a binding, and returns how others learn of it.
+    /// Removes a binding, and returns the change to apply to the view, if any.
     fn remove_binding(&mut self, place: Place, changes: &mut Vec<Change>) -> Option<Change> {
         let row = self.bindings.remove(&place)?;
         let was_suspended = self.forget_owners(place);
@@ -276,7 +276,7 @@ impl Catalog {
         })
     }
 
-    /// Removes an exchange with all its bindings; returns those that led there.
+    /// Removes an exchange and all bindings from or to it. Returns the bindings to it.
     fn remove_exchange(&mut self, number: u64, changes: &mut Vec<Change>) -> Vec<Place> {
         let lead_there: Vec<Place> = self.bindings_to(Target::Exchange(number)).collect();
         for place in &lead_there {
@@ -290,7 +290,7 @@ impl Catalog {
             .map(|(place, _)| *place)
             .collect();
         for place in own {
-            // They go with the exchange.
+            // No `Unbind` is needed: the view drops them with the exchange.
             self.remove_binding(place, changes);
         }
         if let Some(seq) = seq_of(number) {

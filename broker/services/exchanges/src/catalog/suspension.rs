@@ -1,4 +1,5 @@
-//! Bindings and alternate exchanges that their owners may no longer have stay in the catalog, but leave the view.
+//! Suspension of bindings and alternate exchanges whose owners lost permission. They stay in the catalog, but are removed from
+//! the view.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ impl Catalog {
         self.owners.get(&place)?.joined_by(user)
     }
 
-    /// The next links that have owners.
+    /// The next page of links that have owners.
     pub(crate) fn owned(&self, after: Bound<Place>) -> Vec<Place> {
         self.owners
             .range((after, Bound::Unbounded))

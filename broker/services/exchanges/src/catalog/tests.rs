@@ -1,4 +1,4 @@
-//! Whoever reads the stream late knows the same as those who followed it.
+//! Model test: a node that loads the stream late ends up with the same catalog as nodes that followed it.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::*;
 use crate::row::{bindings_of, subject};
 use crate::view::View;
 
-/// The stream: one message a subject.
+/// A model of the stream, with one message per subject.
 #[derive(Default)]
 struct Stream {
     last_seq: u64,
@@ -27,7 +27,7 @@ impl Stream {
         self.rows.insert(self.last_seq, (subject, bytes));
     }
 
-    /// As whoever leads the stream does in the end: some of these rows.
+    /// Removes obsolete rows, as the leader's sweeper does.
     fn sweep(&mut self, dead: &[Place]) {
         for place in dead {
             self.rows.remove(&place.seq);
@@ -44,7 +44,7 @@ impl Stream {
     }
 }
 
-/// Somebody who follows the stream.
+/// A node that follows the stream.
 struct Follower {
     catalog: Catalog,
     view: View,
@@ -74,7 +74,7 @@ impl Follower {
         self.catalog.last_seq = stream.last_seq;
     }
 
-    /// All that can be seen from outside.
+    /// The observable state, as a comparable string.
     fn knows(&self) -> String {
         let exchanges: Vec<_> = self.catalog.exchanges().collect();
         let bindings = self.catalog.page(None, usize::MAX);
@@ -116,7 +116,7 @@ enum Action {
     Delete {
         name: usize,
     },
-    /// Queues come before exchanges.
+    /// `to` indexes the queues first, then the exchanges.
     Bind {
         source: usize,
         to: usize,
@@ -128,12 +128,12 @@ enum Action {
     ForgetQueue {
         queue: usize,
     },
-    /// Whoever does it may be gone in the middle.
+    /// The sweeper may crash partway through.
     Sweep {
         up_to: prop::sample::Index,
         is_done: bool,
     },
-    /// Somebody else begins to follow.
+    /// A new follower joins.
     Join,
 }
 
@@ -150,7 +150,7 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// The row that does it; `None`: there is nothing to do. Where `is_late`, somebody else has written something since.
+/// The row for an action, or `None` for a no-op. `is_late`: the catalog has not seen the latest row.
 fn decide(catalog: &Catalog, action: &Action, is_late: bool) -> Option<Vec<u8>> {
     let remove = |places: Vec<Place>| {
         let all = catalog.with_what_follows(places.clone());
@@ -220,7 +220,7 @@ proptest! {
             {
                 stream.write(&Row::decode(&row).unwrap());
             }
-            // At most one row is written by somebody who does not know the one before.
+            // At most one row is written without knowledge of its predecessor.
             if *is_followed || is_late {
                 followers.iter_mut().for_each(|follower| follower.follow(&stream));
                 let knows = followers[0].knows();
@@ -233,7 +233,7 @@ proptest! {
         let mut late = Follower::new();
         late.follow(&stream);
         prop_assert_eq!(late.knows(), followers[0].knows());
-        // Nothing is left over that counts no more.
+        // After a full sweep, no obsolete rows remain.
         for (said, dead) in &late.waste {
             stream.sweep(dead);
             stream.rows.remove(said);

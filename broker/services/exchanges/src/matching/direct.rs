@@ -1,4 +1,4 @@
-//! Bindings whose key is the routing key.
+//! Direct exchange: matches bindings whose key equals the routing key.
 
 use foldhash::HashMap;
 

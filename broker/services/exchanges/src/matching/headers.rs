@@ -1,4 +1,4 @@
-//! Bindings whose arguments are compared with the headers of a message.
+//! Headers exchange: matches binding arguments against message headers.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use wire_amqp::{Table, Value};
 use crate::matching::targets::Targets;
 use crate::matching::{BindingError, Target};
 
-/// A header with its value, or the presence of a header, as bytes that are equal when they mean the same.
+/// A header's name and value, or just its presence, encoded so that equivalent conditions have equal bytes.
 type Condition = Box<[u8]>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Headers {
     rules: HashMap<Arc<Rule>, Targets>,
-    /// The rules that need a look when a message fulfils a condition. One that wants all of its conditions is listed with
-    /// the one of them that the fewest others have; without any, with the empty condition that each message fulfils.
+    /// The candidate rules for a message that satisfies a condition. An `all` rule is indexed only under its rarest condition,
+    /// or, if it has none, under the empty condition that every message satisfies.
     by_condition: HashMap<Condition, Vec<Arc<Rule>>>,
 }
 
@@ -40,7 +40,7 @@ impl Headers {
         Ok(())
     }
 
-    /// Where a new rule is listed.
+    /// The conditions under which to index a new rule.
     fn places(&self, rule: &Rule) -> Vec<Condition> {
         if !rule.wants_all {
             return rule.conditions.to_vec();
@@ -119,7 +119,7 @@ impl Rule {
     }
 }
 
-/// `Void` is the presence of the header. Numbers are equal whatever their type, but an integer is no float.
+/// Encodes a condition. `Void` tests for presence. Numbers compare equal across widths, but an integer never equals a float.
 pub(crate) fn condition(name: &[u8], value: Value<'_>) -> Condition {
     let mut bytes = vec![name.len() as u8];
     bytes.extend_from_slice(name);
@@ -136,7 +136,8 @@ pub(crate) fn condition(name: &[u8], value: Value<'_>) -> Condition {
                 bytes.push(b'l');
                 bytes.extend_from_slice(&number.to_be_bytes());
             }
-            // As `Bool(true)`: nothing else begins with a capital letter but S.
+            // Debug output such as `Bool(true)` starts with a capital letter other than `S`, so it cannot collide with the tags
+            // above.
             None => bytes.extend_from_slice(format!("{value:?}").as_bytes()),
         },
     }

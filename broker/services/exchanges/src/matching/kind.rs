@@ -1,4 +1,4 @@
-//! The types of exchanges.
+//! Exchange types and their arguments.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use crate::matching::headers::{Rule, condition};
 use crate::matching::ring::weight;
 use crate::matching::{BindingError, Message};
 
-/// An exchange of the type that `x-delayed-type` names, whose messages may say that they are to wait.
+/// The delayed-message exchange type. It routes as the type in `x-delayed-type`, and its messages may request a delay.
 pub const DELAYED: &str = "x-delayed-message";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum Kind {
     ConsistentHash(HashOn),
 }
 
-/// What decides where a consistent-hash exchange sends a message. What a message lacks is empty.
+/// The value that a consistent-hash exchange hashes. A missing value counts as empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HashOn {
     RoutingKey,
@@ -46,17 +46,17 @@ pub enum KindError {
 }
 
 impl Kind {
-    /// Reads the type and the arguments of an `exchange.declare`.
+    /// Parses the type and arguments of an `exchange.declare`.
     ///
     /// # Errors
-    /// The type is unknown, or its arguments are wrong.
+    /// The type is unknown, or its arguments are invalid.
     pub fn parse(name: &str, arguments: &Table<'_>) -> Result<Self, KindError> {
         match name {
             "direct" => Ok(Self::Direct),
             "fanout" => Ok(Self::Fanout),
             "topic" => Ok(Self::Topic),
             "headers" => Ok(Self::Headers),
-            // Whoever publishes to it sees to the delay.
+            // The publisher implements the delay.
             DELAYED => match arguments
                 .get("x-delayed-type")
                 .and_then(|kind| Some(kind.text()?.to_owned()))
@@ -71,10 +71,10 @@ impl Kind {
         }
     }
 
-    /// Whether an exchange of this type takes a binding.
+    /// Validates a binding for this exchange type.
     ///
     /// # Errors
-    /// As [`Exchanges::bind`](crate::matching::Exchanges::bind) says.
+    /// As [`Exchanges::bind`](crate::Exchanges::bind).
     pub fn check_binding(&self, key: &[u8], arguments: &Table<'_>) -> Result<(), BindingError> {
         match self {
             Self::Direct | Self::Fanout => Ok(()),

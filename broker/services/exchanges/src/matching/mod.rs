@@ -1,21 +1,21 @@
-//! Exchanges and bindings of a virtual host, as AMQP 0-9-1 and RabbitMQ know them: a message in, the queues that get it out.
+//! AMQP 0-9-1 and RabbitMQ exchange routing: maps a message to the queues that get it.
 //!
-//! Owns which binding fits which message. It must never know about connections, permissions, storage or what a queue is: queues
-//! and exchanges are numbers, which must be the same on every node. The default exchange, which sends to the queue that the
-//! routing key names, is the caller's.
+//! Owns the matching of messages against bindings. It must not know about connections, permissions, storage or queues: queues
+//! and exchanges are numbers, which must be the same on every node. The caller implements the default exchange, which routes to
+//! the queue named by the routing key.
 //!
-//! | type | finds bindings by | a message costs |
+//! | Type | Bindings are indexed by | Cost per message |
 //! |---|---|---|
-//! | `direct` | the whole key | one look-up |
-//! | `fanout` | | its targets |
-//! | `topic` | the whole key; patterns with `*` and `#` in a trie of words | one look-up, and one for each pattern that fits so far, a word |
-//! | `headers` | one condition of each binding, the rarest | one look-up a header, and the bindings that share a condition |
-//! | `x-consistent-hash` | a hash of the routing key, a header or a property, on a ring | one search |
+//! | `direct` | The whole key | One lookup |
+//! | `fanout` | | The number of targets |
+//! | `topic` | The whole key; patterns with `*` and `#` in a trie of words | One lookup, plus one per word for each pattern that still matches |
+//! | `headers` | The rarest condition of each binding | One lookup per header, plus the bindings that share a condition |
+//! | `x-consistent-hash` | A hash of the routing key, a header or a property, on a ring | One search |
 //!
-//! `x-delayed-message` is whichever of these it names; that its messages wait is their publisher's business.
+//! `x-delayed-message` routes as the type that it names; the publisher implements the delay.
 //!
-//! Exchanges may be bound to each other in any way, also in circles: each gets a message once, and so does each queue. What
-//! an exchange has no binding for goes to its alternate exchange.
+//! Exchange-to-exchange bindings may form cycles: each exchange and each queue gets a message only once. A message that matches
+//! no binding goes to the exchange's alternate.
 
 mod direct;
 mod headers;
@@ -39,17 +39,17 @@ use ring::Ring;
 use targets::Targets;
 use topic::{MAX_WORDS_AFTER_HASH, Topic};
 
-/// What an exchange sends messages to.
+/// The destination of a binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     Queue(u64),
     Exchange(u64),
 }
 
-/// What decides where a message goes.
+/// The parts of a message that routing depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Message<'a> {
-    /// The routing key, and those of the headers `CC` and `BCC`.
+    /// The routing key, followed by the keys in the `CC` and `BCC` headers.
     pub keys: &'a [&'a [u8]],
     pub properties: &'a Properties<'a>,
 }
@@ -76,7 +76,7 @@ pub struct Exchanges {
 struct Exchange {
     name: Box<str>,
     bindings: Bindings,
-    /// It need not exist.
+    /// The alternate exchange, which need not exist.
     alternate: Option<Box<str>>,
 }
 
@@ -90,7 +90,7 @@ enum Bindings {
 }
 
 impl Exchanges {
-    /// Adds an exchange, or puts it in the place of one with the same name. No other may ever have had its number.
+    /// Adds an exchange, replacing any with the same name. `number` must never have been used before.
     pub fn declare(&mut self, name: &str, number: u64, kind: Kind, alternate: Option<&str>) {
         self.delete(name);
         let bindings = match kind {
@@ -123,17 +123,17 @@ impl Exchanges {
         }
     }
 
-    /// Removes an exchange and its bindings. Those of others to it lead nowhere until they are removed.
+    /// Removes an exchange and its bindings. Bindings to it from other exchanges route nothing until they are removed.
     pub fn delete(&mut self, name: &str) {
         if let Some(number) = self.numbers.remove(name) {
             self.exchanges.remove(&number);
         }
     }
 
-    /// Adds a binding. The caller knows which there are, and adds none twice.
+    /// Adds a binding. The caller must not add duplicates.
     ///
     /// # Errors
-    /// There is no such exchange, or its type refuses the binding.
+    /// The exchange does not exist, or the binding is invalid for its type.
     pub fn bind(
         &mut self,
         exchange: &str,
@@ -151,7 +151,7 @@ impl Exchanges {
         Ok(())
     }
 
-    /// Removes a binding; `false`: there was none.
+    /// Removes a binding and returns whether it existed.
     pub fn unbind(&mut self, exchange: &str, target: Target, key: &[u8], arguments: &Table<'_>) -> bool {
         match self.bindings(exchange) {
             None => false,
@@ -179,13 +179,13 @@ impl Exchanges {
             .map(|exchange| &mut exchange.bindings)
     }
 
-    /// The queues that get a message, in ascending order and each once; `None`: there is no such exchange.
+    /// The queues that get a message, sorted and deduplicated; `None` if the exchange does not exist.
     pub fn route(&self, exchange: &str, message: &Message<'_>) -> Option<Vec<u64>> {
         self.route_via(exchange, message, |_| (), |_| None)
     }
 
-    /// Like [`route`](Self::route), and calls `visit` with the number of each exchange on the way.
-    /// `fallback` names the alternate of an exchange that has none of its own.
+    /// Like [`route`](Self::route), and calls `visit` with the number of each exchange traversed. `fallback` supplies the
+    /// alternate of an exchange that declares none.
     pub fn route_via(
         &self,
         exchange: &str,

@@ -1,5 +1,5 @@
-//! Consistent hashing: each message goes to one target, and to the same one as all with its hash. A target that comes or goes
-//! changes that for its own share only.
+//! Consistent-hash exchange: each message goes to one target, chosen by its hash. Adding or removing a target moves only that
+//! target's share.
 
 use std::collections::BTreeSet;
 
@@ -7,17 +7,17 @@ use foldhash::HashMap;
 
 use crate::matching::{BindingError, Target};
 
-/// Points on the ring for each unit of weight: with so many, shares differ by about a tenth.
+/// Ring points per unit of weight. With this many, shares vary by about 10%.
 const POINTS: u64 = 128;
 
 /// The highest weight of a binding.
 pub const MAX_WEIGHT: u64 = 1000;
 
-/// It depends on the bindings alone, not on their order: so all nodes have the same.
+/// The hash ring. It depends only on the set of bindings, not their order, so it is the same on all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     points: BTreeSet<(u64, Target)>,
-    /// Of several bindings to one target the heaviest counts.
+    /// If a target has several bindings, the highest weight applies.
     weights: HashMap<Target, Vec<u64>>,
 }
 

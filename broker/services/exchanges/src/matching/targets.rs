@@ -1,11 +1,11 @@
-//! Where the messages of one key go.
+//! The set of targets bound under one key.
 
 use foldhash::{HashMap, HashMapExt};
 
 use crate::matching::Target;
 
-/// Most keys have one target; thousands are found as quickly. Several bindings may have the same target here, because they
-/// differ in what does not matter to this kind of exchange.
+/// A multiset of targets, optimized for the common case of one. A target can appear more than once, through bindings that differ
+/// only in something that this exchange type ignores.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Targets {
     #[default]
@@ -30,7 +30,7 @@ impl Targets {
         }
     }
 
-    /// `false`: it was not there.
+    /// Returns whether the target was present.
     pub(crate) fn remove(&mut self, target: Target) -> bool {
         match self {
             Self::One(only) if *only == target => *self = Self::None,

@@ -1,4 +1,4 @@
-//! Tests: what goes where, also by the definitions applied to a list of all bindings.
+//! Routing tests, including a property test against a naive implementation.
 
 use std::collections::BTreeSet;
 
@@ -115,7 +115,7 @@ fn refusals() {
     );
 }
 
-/// Where 10,000 keys go.
+/// The queue that each of 10,000 keys routes to.
 fn shares(exchanges: &Exchanges) -> Vec<u64> {
     let route = |key: u32| by_key(exchanges, "c", &key.to_string());
     (0..10_000)
@@ -164,7 +164,7 @@ fn consistent_hashing() {
     assert!(!exchanges.unbind("c", Target::Queue(4), b"1", &Table::default()));
     assert_eq!(shares(&exchanges), before);
 
-    // Of two bindings the heavier counts.
+    // With two bindings to one queue, the higher weight applies.
     let bind = |exchanges: &mut Exchanges, weight: &[u8]| {
         exchanges
             .bind("c", Target::Queue(1), weight, &Table::default())
@@ -259,7 +259,7 @@ fn fits_headers(headers: &[(&str, Value<'_>)], arguments: &[(&str, Value<'_>)]) 
     }
 }
 
-/// The queues by the definitions.
+/// Reference implementation: routes by scanning all bindings.
 fn naive(bindings: &[Binding], from: usize, key: &str, headers: &[(&str, Value<'_>)]) -> BTreeSet<u64> {
     let split = |key: &'_ str| {
         key.split('.')

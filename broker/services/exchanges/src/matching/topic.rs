@@ -1,4 +1,4 @@
-//! Bindings whose key is a pattern: words with dots between them, `*` for any word, `#` for any number of them.
+//! Topic exchange: binding keys are patterns of dot-separated words, where `*` matches one word and `#` matches zero or more.
 
 use foldhash::HashMap;
 
@@ -44,7 +44,7 @@ impl Topic {
     }
 }
 
-/// An empty key has no word.
+/// Splits a key at its dots. An empty key has no words.
 fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let words = (!key.is_empty()).then(|| key.split(|byte| *byte == b'.'));
     words.into_iter().flatten()
@@ -54,24 +54,24 @@ fn has_wildcard(key: &[u8]) -> bool {
     words(key).any(|word| matches!(word, b"*" | b"#"))
 }
 
-/// Numbers of words.
+/// Reserved word numbers.
 const STAR: u32 = 0;
 const HASH: u32 = 1;
 const FIRST_WORD: u32 = 2;
 
 const ROOT: u32 = 0;
 
-/// A trie of words. Words are numbers, and one table holds the edges of all nodes: so a million patterns are a few large
-/// blocks of memory.
+/// A trie of words. Words are interned as numbers and one table holds all edges, so a million patterns need only a few large
+/// allocations.
 #[derive(Debug)]
 struct Patterns {
     words: HashMap<Box<[u8]>, Word>,
-    /// Numbers of words that are free again, and the lowest that never was taken.
+    /// Reusable word numbers, and the lowest number that was never used.
     free_words: Vec<u32>,
     next_word: u32,
     nodes: Vec<Node>,
     free_nodes: Vec<u32>,
-    /// From a node, by a word, to a node.
+    /// Maps (parent node, word) to the child node.
     edges: HashMap<(u32, u32), u32>,
 }
 
@@ -83,7 +83,7 @@ struct Word {
 
 #[derive(Debug, Default)]
 struct Node {
-    /// The word that leads here.
+    /// The word on the edge from the parent.
     word: u32,
     children: u32,
     targets: Targets,
@@ -124,7 +124,7 @@ impl Patterns {
         self.nodes[node as usize].targets.add(target);
     }
 
-    /// A new node below `parent`.
+    /// Adds a node below `parent`.
     fn grow(&mut self, parent: u32, word: &[u8]) -> u32 {
         let number = self.take_word(word);
         let node = self.free_nodes.pop().unwrap_or_else(|| {
@@ -137,7 +137,7 @@ impl Patterns {
         node
     }
 
-    /// The number of a word that gets one more edge.
+    /// Interns a word and counts one more edge that uses it.
     fn take_word(&mut self, word: &[u8]) -> u32 {
         if let Some(number @ (STAR | HASH)) = self.number(word) {
             return number;
@@ -193,8 +193,8 @@ impl Patterns {
         }
     }
 
-    /// Follows all patterns at once, a word at a time. A node is looked at once a word, however many `#` lead there, so no
-    /// pattern makes this slower than the words of the key times the nodes.
+    /// Matches all patterns at once, one word at a time. Each node is visited at most once per word, however many `#` lead to
+    /// it, so the cost is bounded by words times nodes.
     fn find(&self, key: &[u8], found: &mut Vec<Target>) {
         if self.edges.is_empty() {
             return;
@@ -226,7 +226,7 @@ impl Patterns {
         }
     }
 
-    /// A node, and those behind it that need no word.
+    /// Adds a node and its `#` descendants, which match without consuming a word.
     fn reach(&self, node: u32, reached: &mut Vec<u32>) {
         let mut next = Some(node);
         while let Some(node) = next {

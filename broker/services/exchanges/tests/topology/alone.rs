@@ -1,4 +1,4 @@
-//! One node.
+//! Single-node tests.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn what_was_declared_and_bound_is_there_after_a_restart() {
     let node = Node::on(&disk, None).await;
     let topology = node.topology().await;
     routes(&topology);
-    // All of it is listed, page by page.
+    // Pagination lists every binding.
     let (mut keys, mut after) = (Vec::new(), None);
     loop {
         let page = topology.bindings(after, 1);
@@ -122,7 +122,7 @@ async fn what_does_not_fit_an_exchange_is_refused_and_not_stored() {
         no_exchange
     );
     assert_eq!(topology.bindings(None, 9), []);
-    // There is nothing to remove, and that is no mistake.
+    // Removing something that does not exist succeeds.
     assert_eq!(topology.unbind("none", queue, b"", &none).await, Ok(()));
     assert_eq!(topology.delete("none", true).await, Ok(()));
     node.topologies.set_limits(Limits {
@@ -191,7 +191,7 @@ async fn exchanges_go_with_their_last_binding_if_they_are_to() {
     assert_eq!(topology.delete("second", true).await, in_use);
     unbind(&topology, "second", "r", "").await;
     assert_eq!(route(&topology, "first", "").unwrap(), ["q"]);
-    // With the queue its last binding goes, and then the last one to that exchange.
+    // Unbinding the queue auto-deletes "second", which in turn auto-deletes "first".
     topology.forget_queue("q").await.unwrap();
     for name in ["first", "second", "inside"] {
         assert_eq!(topology.exchange(name), Err(Refusal::NoExchange(name.into())));
@@ -231,7 +231,7 @@ async fn an_exchange_that_is_declared_again_has_no_old_bindings() {
     node.stop().await;
 }
 
-/// What was removed takes no place on the disk for ever, and does not come back without the row that said so.
+/// Removed rows eventually free their disk space, and do not reappear once their tombstone is deleted.
 #[tokio::test]
 async fn rows_that_count_no_more_are_removed() {
     let disk = Disk::new(1);
@@ -251,7 +251,7 @@ async fn rows_that_count_no_more_are_removed() {
     };
     assert_eq!(rows().await, 9);
     topology.sweep().await.unwrap();
-    // Two bindings, and what says that others are gone.
+    // Two bindings and two tombstones remain.
     assert_eq!(rows().await, 4);
     topology.sweep().await.unwrap();
     assert_eq!(rows().await, 4);

@@ -1,4 +1,4 @@
-//! Several nodes: what one of them answered holds on all.
+//! Cluster tests: a change confirmed by one node applies on all.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -67,7 +67,7 @@ async fn a_node_that_is_cut_off_does_not_route_by_what_was() {
     nodes.stop().await;
 }
 
-/// Binds through one node, as fast as it answers; returns what was answered.
+/// Creates bindings through one node as fast as possible, and returns the confirmed keys.
 async fn keep_binding(topology: Arc<Topology>, queue: String) -> Vec<String> {
     let mut bound = Vec::new();
     for number in 0..150 {
@@ -117,7 +117,7 @@ async fn changes_hold_while_the_lead_is_handed_over() {
             }
         }
     }
-    // All have the same.
+    // All nodes converge on the same bindings.
     let listed = |topology: &Topology| topology.bindings(None, usize::MAX);
     until("all know all", async || {
         all.iter().all(|topology| listed(topology) == listed(&all[0]))

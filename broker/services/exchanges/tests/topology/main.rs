@@ -1,4 +1,4 @@
-//! Exchanges and bindings on streams that run: on one node, and on several.
+//! Topology tests on real streams, on one node and in a cluster.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
 mod alone;

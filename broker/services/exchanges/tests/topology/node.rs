@@ -1,4 +1,4 @@
-//! Nodes in this process: streams on a simulated disk, with topologies on them.
+//! An in-process test node: streams on a simulated disk, and their topologies.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,7 +17,7 @@ use wire_amqp::{Properties, Table, Value};
 
 pub const ACCOUNT: &str = "A";
 
-/// Ignores everything.
+/// Ignores all stream events.
 struct Front;
 
 impl Outlet for Front {
@@ -44,7 +44,7 @@ impl Outlet for Front {
     fn advisory(&self, _account: &str, _advisory: Advisory) {}
 }
 
-/// The system's clock, whose wall may be set ahead.
+/// The system clock, with a wall time that tests can advance.
 #[derive(Default)]
 pub struct Ahead {
     clock: OnceLock<SystemClock>,
@@ -86,7 +86,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// On a simulated disk, which takes no time.
+    /// Starts a node on a simulated disk without latency.
     pub async fn on(disk: &Disk, cluster: Option<Cluster>) -> Self {
         let SimStorage { log, state } = SimStorage::open(disk).unwrap();
         Self::start(log, state, cluster).await
@@ -126,7 +126,7 @@ impl Node {
     }
 }
 
-/// As clients declare them mostly.
+/// Declares a durable exchange without arguments.
 pub async fn declare(topology: &Topology, name: &str, kind: &str) {
     let exchange = Exchange::new(kind, &Table::default());
     topology.declare(name, &exchange, None).await.unwrap();
@@ -151,14 +151,13 @@ pub async fn unbind(topology: &Topology, source: &str, queue: &str, key: &str) {
     unbound.await.unwrap();
 }
 
-/// Binds an exchange.
 pub async fn bind_exchange(topology: &Topology, source: &str, exchange: &str, key: &str) {
     let (exchange, none) = (Destination::Exchange(exchange), Table::default());
     let bound = topology.bind(source, exchange, key.as_bytes(), &none, None);
     bound.await.unwrap();
 }
 
-/// The queues that get a message, in the order of their names.
+/// The queues that get a message, sorted by name.
 pub fn route(topology: &Topology, exchange: &str, key: &str) -> Result<Vec<String>, Refusal> {
     route_with(topology, exchange, key, &[])
 }

@@ -1,4 +1,4 @@
-//! Several nodes in this process, over real sockets.
+//! An in-process test cluster over real sockets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, TcpListener};
@@ -13,7 +13,6 @@ use tokio::sync::watch;
 
 use crate::node::{ACCOUNT, Node};
 
-/// How long a test waits for what has to happen.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub struct Member {
@@ -23,13 +22,12 @@ pub struct Member {
     stop: watch::Sender<bool>,
 }
 
-/// Nodes that know each other.
 pub struct Nodes {
     addresses: BTreeMap<u64, String>,
     pub members: Vec<Member>,
 }
 
-/// Each on an address of its own, so that nobody else is given its port while it is away.
+/// Binds a distinct loopback address, so that no other test can take the port while it is closed.
 fn free_listener() -> TcpListener {
     static NEXT: AtomicU32 = AtomicU32::new(0x7f02_0001);
     let own = Ipv4Addr::from(NEXT.fetch_add(1, Ordering::Relaxed));
@@ -95,7 +93,7 @@ impl Nodes {
         }
     }
 
-    /// Nobody reaches the node, and it reaches nobody.
+    /// Partitions a node from all others.
     pub fn cut_off(&self, id: u64) {
         for member in &self.members {
             let is_reached = |other: &u64| (*other == id) == (member.id == id);
@@ -111,7 +109,7 @@ impl Nodes {
         }
     }
 
-    /// The node that leads the stream of exchanges, as it says itself.
+    /// The node that reports itself as the leader of `$EXCHANGES`.
     pub async fn leader(&self) -> &Node {
         let leads = |member: &&Member| member.node.streams.place(ACCOUNT, "$EXCHANGES") == Some(Place::Here);
         until("somebody leads", async || {

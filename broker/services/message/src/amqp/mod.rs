@@ -21,7 +21,7 @@ const NO_PROPERTIES: [u8; 2] = [0, 0];
 /// The exchange and the routing key; `None` for a message published directly to its queue.
 pub type Place<'a> = Option<(&'a str, &'a [u8])>;
 
-/// The string properties under their common names.
+/// The string properties, each with its cross-protocol header name.
 fn strings<'p, 'a>(of: &'p mut Properties<'a>) -> [(&'static str, &'p mut Option<ShortBytes<'a>>); 10] {
     [
         (CONTENT_TYPE, &mut of.content_type),
@@ -37,7 +37,7 @@ fn strings<'p, 'a>(of: &'p mut Properties<'a>) -> [(&'static str, &'p mut Option
     ]
 }
 
-/// The block for the encoded properties `raw`. The caller has validated `user_id`.
+/// Builds the header block for the encoded properties `raw`. The caller has validated `user_id`.
 pub fn encode(place: Place<'_>, raw: &[u8]) -> Vec<u8> {
     let mut writer = Writer::default();
     if raw != NO_PROPERTIES {
@@ -59,7 +59,7 @@ pub fn encode(place: Place<'_>, raw: &[u8]) -> Vec<u8> {
     writer.finish()
 }
 
-/// A block with everything that other protocols can read.
+/// Builds a block with all properties that other protocols can read.
 fn to_lines(mut properties: Properties<'_>) -> Vec<u8> {
     let mut writer = Writer::default();
     for (name, value) in strings(&mut properties) {
@@ -89,7 +89,7 @@ fn to_lines(mut properties: Properties<'_>) -> Vec<u8> {
     writer.finish()
 }
 
-/// `None` for values without a text form, such as tables.
+/// Converts a table value to text. Returns `None` for values without a text form, such as tables.
 fn to_bytes<'a>(name: &[u8], value: Value<'a>) -> Option<Cow<'a, [u8]>> {
     let text = match value {
         Value::Text(bytes) | Value::Bytes(bytes) => return Some(bytes.into()),
@@ -102,12 +102,12 @@ fn to_bytes<'a>(name: &[u8], value: Value<'a>) -> Option<Cow<'a, [u8]>> {
     Some(text.into_bytes().into())
 }
 
-/// What an AMQP consumer receives besides the body.
+/// The route and properties that an AMQP consumer receives with the body.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Stored {
     pub exchange: Vec<u8>,
     pub routing_key: Vec<u8>,
-    /// Encoded.
+    /// In AMQP's wire encoding.
     pub properties: Vec<u8>,
 }
 

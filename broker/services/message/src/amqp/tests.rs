@@ -1,4 +1,4 @@
-//! AMQP properties through a block and back.
+//! Round trips of AMQP properties through a header block.
 
 use proptest::prelude::*;
 use wire_amqp::Array;

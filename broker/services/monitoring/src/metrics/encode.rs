@@ -7,8 +7,8 @@ use super::{Family, Histogram, Kind, Label, Sample, Value};
 
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Writes families sorted by name. Families of one name (from several sources) become one, with the help and
-/// kind of the first; those without samples are left out.
+/// Encodes families sorted by name. Families with the same name (from several sources) are merged, with the help and kind of the
+/// first. Empty families are omitted.
 #[must_use]
 pub fn encode(families: Vec<Family>) -> String {
     let mut text = String::new();

@@ -1,7 +1,6 @@
-//! Metrics as their sources give them, and `/metrics`, which writes them as Prometheus text.
+//! The metrics data model, and `/metrics`, which renders it as Prometheus text.
 //!
-//! Sources build their samples at the time of the scrape from counters they keep anyway, so that counting costs
-//! the hot path nothing.
+//! Sources build their samples at scrape time from counters that they keep anyway, so metrics add no cost to the hot path.
 
 mod encode;
 
@@ -16,30 +15,27 @@ use crate::reply::Reply;
 
 pub use encode::encode;
 
-/// Something that has metrics.
+/// A component that provides metrics.
 pub trait MetricSource: Send + Sync {
-    /// The metrics as they stand now. Label values must come from a bounded set: never a connection, never a
-    /// subject.
+    /// Returns the current metrics. Label values must come from a bounded set: never label by connection or subject.
     fn collect(&self) -> BoxFuture<'_, Vec<Family>>;
 }
 
 /// All samples of one metric.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Family {
-    /// `mainstem_` and the thing, with its unit; counters end in `_total`. Letters, digits and `_`.
+    /// The metric name: `mainstem_`, the quantity and its unit; counters end in `_total`. Only letters, digits and `_`.
     pub name: Cow<'static, str>,
-    /// One sentence for people.
+    /// One sentence of help text.
     pub help: Cow<'static, str>,
     pub kind: Kind,
     pub samples: Vec<Sample>,
 }
 
-/// How a metric behaves.
+/// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows.
     Counter,
-    /// Goes up and down.
     Gauge,
     Histogram,
 }
@@ -54,7 +50,7 @@ pub struct Sample {
 /// Name and value of a label.
 pub type Label = (Cow<'static, str>, Cow<'static, str>);
 
-/// What was measured.
+/// The value of a sample.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Integer(u64),
@@ -62,28 +58,27 @@ pub enum Value {
     Histogram(Histogram),
 }
 
-/// How often which size was seen.
+/// A cumulative histogram.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Histogram {
-    /// Upper bound (inclusive, growing) and how many values were at most that. The bucket of all values (`+Inf`)
-    /// is added when it is written.
+    /// Inclusive upper bounds in ascending order, each with its cumulative count. The `+Inf` bucket is added during encoding.
     pub buckets: Vec<(f64, u64)>,
     pub sum: f64,
     pub count: u64,
 }
 
 impl Family {
-    /// A counter without samples yet.
+    /// Creates an empty counter.
     pub fn counter(name: impl Into<Cow<'static, str>>, help: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name, help, Kind::Counter)
     }
 
-    /// A gauge without samples yet.
+    /// Creates an empty gauge.
     pub fn gauge(name: impl Into<Cow<'static, str>>, help: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name, help, Kind::Gauge)
     }
 
-    /// A histogram without samples yet.
+    /// Creates an empty histogram.
     pub fn histogram(name: impl Into<Cow<'static, str>>, help: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name, help, Kind::Histogram)
     }
@@ -97,7 +92,7 @@ impl Family {
         }
     }
 
-    /// The same with one more sample.
+    /// Adds a sample, in builder style.
     #[must_use]
     pub fn with(mut self, labels: &[(&'static str, &str)], value: impl Into<Value>) -> Self {
         self.add(labels, value);
@@ -165,7 +160,7 @@ async fn scrape(sources: Arc<Vec<Arc<dyn MetricSource>>>) -> Reply {
     }
 }
 
-/// Keeps the first `most` samples; says how many it left out.
+/// Keeps the first `max` samples, and returns the number dropped.
 fn truncate(families: &mut [Family], most: usize) -> usize {
     let mut room = most;
     let mut left_out = 0;

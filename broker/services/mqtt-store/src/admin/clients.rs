@@ -1,4 +1,4 @@
-//! Clients that are connected here, and sessions whose clients are away.
+//! Paginated listing of this node's connected clients and of offline sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,28 +14,28 @@ use super::shown::{Found, LISTED_BYTES, Shown, State, session};
 use super::stored::{Mark, Walk};
 use crate::store::{MESSAGES, SESSIONS, Store};
 
-/// Clients of a page, unless asked for another number, and at most.
+/// Default and maximum number of clients per page.
 const PAGE: usize = 256;
 const MAX_PAGE: usize = 1_024;
 
-/// Which clients are wanted.
+/// Filters and pagination of a client listing.
 #[derive(Clone, Default)]
 pub struct Wanted {
     pub client_id: Option<Box<str>>,
     pub account: Option<Arc<Account>>,
     pub state: Option<State>,
     pub subscriptions: bool,
-    /// 0: as many as a page has.
+    /// Page size. 0 selects the default.
     pub limit: usize,
     pub after: Cursor,
-    /// Of sessions without clients, only those that this node looks after.
+    /// Includes stored sessions only if this node leads their stream.
     pub leads: bool,
 }
 
-/// Where a page begins.
+/// The start of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cursor {
-    /// Connections from this number on, then sessions.
+    /// Connections from this ID on, followed by stored sessions.
     Connection(u64),
     Session(Mark),
 }
@@ -47,7 +47,7 @@ impl Default for Cursor {
 }
 
 impl Cursor {
-    /// `c7`: connections from 7 on; `s2.9`: sessions of the second account from 9 on.
+    /// `c7` means connections from ID 7 on. `s2.9` means the sessions of account 2 from sequence 9 on.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Some(conn) = text.strip_prefix('c') {
             return conn.parse().ok().map(Self::Connection);
@@ -58,7 +58,7 @@ impl Cursor {
     }
 }
 
-/// Parses where a page begins.
+/// Parses an optional pagination cursor.
 pub fn cursor(after: Option<&str>) -> Result<Cursor, String> {
     after.map_or(Ok(Cursor::default()), |after| {
         Cursor::parse(after).ok_or_else(|| format!("{after:?} is not a valid pagination cursor"))
@@ -74,7 +74,7 @@ impl std::fmt::Display for Cursor {
     }
 }
 
-/// Some of the clients, and where the next ones begin.
+/// A page of clients, and the cursor of the next page.
 #[derive(Debug, Default, Serialize)]
 pub struct Page {
     pub(crate) clients: Vec<Shown>,
@@ -82,11 +82,10 @@ pub struct Page {
     pub(crate) next: Option<String>,
 }
 
-/// Finds a page of clients. The work is that of a page, however many there are, but for a look at the ids of those that are
-/// connected.
+/// Returns a page of clients. Apart from one pass over the connected client IDs, the cost depends only on the page size.
 ///
 /// # Errors
-/// Sessions can not be read now.
+/// The stored sessions cannot be read.
 pub async fn page(front: &dyn Frontend, wanted: Wanted) -> Result<Page, Error> {
     let limit = match wanted.limit {
         0 => PAGE,
@@ -120,7 +119,7 @@ pub async fn page(front: &dyn Frontend, wanted: Wanted) -> Result<Page, Error> {
     })
 }
 
-/// Sessions whose clients are not connected here.
+/// Lists stored sessions whose clients are not connected to this node.
 async fn away(
     store: &Store,
     wanted: &Wanted,
@@ -156,7 +155,7 @@ async fn away(
     Ok((found, next))
 }
 
-/// Leaves out what would make the answer too long; where that begins.
+/// Truncates the page when its subscription lists grow too large. Returns the cursor of the first entry removed.
 fn shorten(found: &mut Vec<Found>) -> Option<Cursor> {
     let mut bytes = 0;
     let is_over = |found: &Found| {
@@ -164,14 +163,14 @@ fn shorten(found: &mut Vec<Found>) -> Option<Cursor> {
         bytes += list.map(|subscription| subscription.filter.len()).sum::<usize>();
         bytes > LISTED_BYTES
     };
-    // One is always shown.
+    // Always keep at least one entry.
     let at = found.iter().position(is_over).filter(|_| found.len() > 1)?.max(1);
     let next = found.get(at).map(|found| found.at);
     found.truncate(at);
     next
 }
 
-/// How long the messages of one page's sessions may be counted.
+/// Time limit for counting the backlogs of one page's sessions.
 const COUNTING: Duration = Duration::from_secs(2);
 
 pub(super) async fn count_waiting(store: &Store, found: &mut [Found], limit: Duration) {
@@ -188,7 +187,7 @@ pub(super) async fn count_waiting(store: &Store, found: &mut [Found], limit: Dur
     }
 }
 
-/// Messages from a sequence on that match.
+/// Counts the stored messages from sequence `from` on that match `filters`.
 pub async fn waiting(store: &Store, account: &str, filters: &[Vec<u8>], from: u64) -> Result<u64, Error> {
     if filters.is_empty() {
         return Ok(0);

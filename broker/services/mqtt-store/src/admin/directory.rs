@@ -1,4 +1,4 @@
-//! An account's sessions by name, as far as this node answers for them. A name is the client ID, or the digest of a long one.
+//! Looks up this node's share of an account's sessions by name. A name is the client ID, or its digest if the ID is long.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub fn is_digest(name: &str) -> bool {
         .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
 }
 
-/// The subject of a name or a client ID. An ID can itself look like a digest.
+/// The session subject for a name or a client ID. An ID that only looks like a digest takes precedence.
 pub(super) async fn subject_of(store: &Store, account: &str, name: &str) -> Result<String, Error> {
     let literal = String::from_utf8_lossy(&session_subject(name)).into_owned();
     match is_digest(name) && store.table(account, &SESSIONS).get(&literal).await?.is_none() {
@@ -48,7 +48,7 @@ fn led_store(front: &dyn Frontend, account: &str) -> Option<Arc<Store>> {
         .filter(|store| store.streams.place(account, SESSIONS.name) == Some(Place::Here))
 }
 
-/// The stored sessions, if this node leads their stream. A name may repeat. No record is read.
+/// The names of the stored sessions, if this node leads their stream. Reads only subjects, so a name may repeat.
 pub async fn stored(front: &dyn Frontend, account: &str) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     if let Some(store) = led_store(front, account) {
@@ -63,7 +63,7 @@ pub async fn stored(front: &dyn Frontend, account: &str) -> Result<Vec<String>, 
     Ok(names)
 }
 
-/// Each result's `client_id` is the name that it was asked for by. Backlogs are counted for up to `counting`.
+/// Describes the named sessions. Each result's `client_id` is the requested name. Backlogs are counted until `count_timeout`.
 pub async fn describe(
     front: &dyn Frontend,
     account: &Arc<Account>,

@@ -43,12 +43,12 @@ pub fn retained_value(row: &StoredMessage, principal: &Principal) -> Option<(Str
     })
 }
 
-/// A stored session that keeps the messages of a subject.
+/// A stored session that subscribes to a given subject with QoS 1 or 2.
 pub struct StoredSubscriber {
     pub client_id: String,
     pub filter: String,
     pub is_offline: bool,
-    /// Of all its subscriptions. Counting needs a replica of [`MESSAGE_STREAM`].
+    /// The backlog over all of the session's subscriptions. Counting it needs a local replica of [`MESSAGE_STREAM`].
     pub backlog: Option<u64>,
 }
 

@@ -13,15 +13,15 @@ use crate::journal;
 use crate::record::Record;
 use crate::store::{SESSIONS, Store};
 
-/// How long a client's node may take to write down that it is gone.
+/// Time limit for the client's node to record the disconnect, and for publishing the will.
 const PATIENCE: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Removes what is kept of a client, after its node has let it go, if this node answers for it; whether there was anything. Its
-/// will goes out, as it does whenever a session ends.
+/// Deletes a client's stored session once its node has detached it, if this node leads the session stream. Publishes its will,
+/// as whenever a session ends. Returns whether there was a session.
 ///
 /// # Errors
-/// It is not known whether it was removed.
+/// The session may or may not have been deleted.
 pub async fn forget(store: &Arc<Store>, account: &Arc<Account>, client_id: &str) -> Result<bool, Error> {
     if store.streams.place(&account.name, SESSIONS.name) != Some(Place::Here) {
         return Ok(false);
@@ -38,7 +38,7 @@ pub async fn forget(store: &Arc<Store>, account: &Arc<Account>, client_id: &str)
         let record = Record::decode(&stored.payload).unwrap_or_default();
         let of = (record.attached, record.conn);
         if *first.get_or_insert(of) != of && record.attached != 0 {
-            // The client is back, and has another one.
+            // The client has reconnected, so this record is a new session.
             return Ok(true);
         }
         if record.attached != 0 && Instant::now() < until {

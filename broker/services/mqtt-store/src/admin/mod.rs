@@ -56,15 +56,15 @@ pub trait Frontend: Send + Sync {
     fn trace<'a>(&'a self, node_name: &'a str, order: Order) -> BoxFuture<'a, Result<bool, &'static str>>;
 }
 
-/// What is to be seen, and by whom.
+/// A request to trace a client.
 pub struct Order {
     pub client_id: Box<str>,
-    /// Only clients of this account; `None`: of all.
+    /// Restricts the trace to one account.
     pub account: Option<AccountId>,
     pub with_payload: bool,
     /// A reload ends the trace. The next periodic request restarts it, if that is still permitted.
     pub reloads: watch::Receiver<()>,
-    /// Who asks: its account, and the subject that it listens to.
+    /// The requester's account, and the subject that it listens on.
     pub to: (Arc<Account>, Box<[u8]>),
 }
 
@@ -74,7 +74,7 @@ pub trait BridgeStatus: Send + Sync {
     fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound>;
 }
 
-/// A bridge that sends a topic to its peer.
+/// A bridge that forwards a topic to its peer.
 pub struct Outbound {
     pub name: String,
     /// The client ID of its session on this broker.
@@ -82,6 +82,6 @@ pub struct Outbound {
     pub address: String,
     pub remote_topic: String,
     pub is_connected: bool,
-    /// Messages of all topics, since the start.
+    /// Messages forwarded since startup, on all topics.
     pub sent: u64,
 }

@@ -1,4 +1,4 @@
-//! Retained messages, as operators list and remove them.
+//! Lists and removes retained messages for operators.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use crate::message::Message;
 use crate::store::{RETAINED, Store};
 use crate::subscription::Subjects;
 
-/// Messages of a page at most, and bytes from which on it is full.
+/// A page ends at this many messages, or once it reaches this many bytes.
 const PAGE: usize = 1_024;
 const PAGE_BYTES: usize = 512 << 10;
-/// Bytes of a payload that are shown.
+/// Payloads are truncated to this length.
 const SHOWN_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Serialize)]
@@ -26,7 +26,7 @@ pub(super) struct Shown {
     qos: u8,
     bytes: usize,
     time: String,
-    /// As text; bytes that are none are shown as U+FFFD.
+    /// The payload as text, with invalid UTF-8 replaced by U+FFFD.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -40,7 +40,7 @@ pub struct Page {
     next: Option<String>,
 }
 
-/// The subjects of a topic filter; `None`: it is none.
+/// The subject filters for a topic filter, or `None` if it is invalid.
 pub fn subjects(filter: &str) -> Option<Vec<String>> {
     let levels = filter.split('/').count();
     let is_level = |(index, level): (usize, &str)| match level {
@@ -56,10 +56,10 @@ pub fn subjects(filter: &str) -> Option<Vec<String>> {
     Some(subjects.filters.into_iter().map(text).collect())
 }
 
-/// Lists messages that this node answers for.
+/// Lists retained messages in the streams that this node leads.
 ///
 /// # Errors
-/// They can not be read now.
+/// A stream cannot be read.
 pub async fn list(
     store: &Store,
     account: Option<Arc<Account>>,
@@ -108,7 +108,7 @@ pub async fn list(
     })
 }
 
-/// Where a page begins, as [`Page::next`] says it.
+/// Parses a cursor from [`Page::next`].
 pub fn mark(text: &str) -> Option<Mark> {
     let (account, seq) = text.split_once('.')?;
     Some(Mark {
@@ -117,10 +117,10 @@ pub fn mark(text: &str) -> Option<Mark> {
     })
 }
 
-/// Removes messages that this node answers for; how many.
+/// Removes retained messages from the streams that this node leads, and returns their number.
 ///
 /// # Errors
-/// Some of them may still be there.
+/// Some of the messages may remain.
 pub async fn remove(store: &Store, account: Option<&Arc<Account>>, filters: &[String]) -> Result<u64, Error> {
     let mut removed = 0;
     for of in store.node.accounts.all().iter() {

@@ -1,4 +1,4 @@
-//! A client or its session, as it is shown.
+//! Describes connected clients and stored sessions for administration.
 
 use std::sync::Arc;
 
@@ -15,22 +15,22 @@ use crate::record::Record;
 use crate::store::{SESSIONS, Store};
 use crate::subscription::Options;
 
-/// Bytes of subscriptions on a page, about: with them, pages are shorter.
+/// Approximate limit on the bytes of subscription filters per page. Pages that include subscriptions end early at this size.
 pub(super) const LISTED_BYTES: usize = 512 << 10;
 
-/// Where a client is.
+/// A client's connection state, as seen from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     /// Connected to this node.
     Connected,
-    /// Its session waits for it.
+    /// Offline, with a stored session.
     Away,
-    /// Connected to another node, or to one that has just ended.
+    /// Connected to another node, or to one that has just stopped.
     Elsewhere,
 }
 
-/// A client or its session.
+/// A connected client or a stored session.
 #[derive(Clone, Debug, Serialize)]
 pub struct Shown {
     pub client_id: String,
@@ -44,7 +44,7 @@ pub struct Shown {
     pub address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protocol: Option<&'static str>,
-    /// When it came, or when it went.
+    /// Time of the connect or, if offline, of the disconnect.
     pub since: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_alive_s: Option<u64>,
@@ -55,15 +55,15 @@ pub struct Shown {
     pub subscriptions: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscriptions_list: Option<Vec<Subscription>>,
-    /// Sent to it, and not acknowledged.
+    /// Messages sent and not yet acknowledged.
     pub inflight: usize,
-    /// They wait for it in memory.
+    /// Messages queued in memory.
     pub queued: usize,
-    /// They wait for it in the log: those that match, from `cursor` on. Absent: nobody could say in time.
+    /// Matching messages in the stream from `cursor` on. Absent if counting failed or timed out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<u64>,
     pub cursor: u64,
-    /// Bytes that wait for its socket.
+    /// Bytes waiting to be written to the socket.
     pub pending_bytes: usize,
 }
 
@@ -73,7 +73,7 @@ pub struct Subscription {
     pub qos: u8,
 }
 
-/// A client, and what is needed to count the messages that wait for it.
+/// A client's description, with the data needed to count its backlog and to paginate.
 pub struct Found {
     pub shown: Shown,
     pub account: Arc<Account>,
@@ -111,7 +111,7 @@ pub fn listed<'a>(subscriptions: impl Iterator<Item = (&'a str, Options)>) -> Ve
     list
 }
 
-/// A session as it is kept; `None`: its client is connected here.
+/// Describes a stored session. Returns `None` if its client is connected to this node or the record is unreadable.
 pub(super) fn session(
     store: &Store,
     account: &Arc<Account>,
@@ -168,7 +168,7 @@ pub(super) fn session(
     })
 }
 
-/// Whose session stands at a subject. Very long ids stand there by their digests.
+/// The client ID in a session's subject. For a very long ID, this is its digest.
 fn client_id(subject: &[u8]) -> String {
     let mut id = Vec::new();
     address::token_to_name(subject.get(SESSIONS.prefix.len()..).unwrap_or_default(), &mut id);

@@ -1,4 +1,4 @@
-//! Going through what the front's streams hold, account by account and a page at a time.
+//! Scans one of the frontend's streams across accounts, a page at a time.
 
 use std::sync::Arc;
 
@@ -10,35 +10,36 @@ use mainstem_streams::{GetBatch, Place, StoredMessage};
 use crate::journal;
 use crate::store::{Kept, SESSIONS, Store};
 
-/// Messages that are looked at for one page, at most.
+/// A page ends after examining this many messages, even if it is not full.
 const LOOKED_AT: usize = 10_000;
-/// Messages that are read at once.
+/// Number of messages per read.
 const PIECE: usize = 256;
 
-/// Where a page begins: at a message of an account.
+/// The position at which a page starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark {
     pub(crate) account: u32,
     pub(crate) seq: u64,
 }
 
-/// What is gone through.
+/// Selects the messages to scan.
 pub struct Walk<'a> {
     pub store: &'a Store,
     pub stream: &'a Kept,
-    /// Subjects behind the stream's prefix; each message is the last of its own.
+    /// Subject filters, without the stream's prefix. The stream has one message per subject.
     pub filters: Vec<String>,
-    /// One account; `None`: all.
+    /// Restricts the scan to one account.
     pub account: Option<Arc<Account>>,
-    /// Only streams that this node answers for: so each message is found at one node.
+    /// Scans only streams that this node leads, so that each message is found on exactly one node.
     pub leads: bool,
 }
 
 impl Walk<'_> {
-    /// Hands on messages from `from` on until `take` wants no more. Returns where to go on; `None`: that was all.
+    /// Passes messages to `take`, starting at `from`, until it returns false. Returns the position to continue at, or `None` at
+    /// the end.
     ///
     /// # Errors
-    /// A stream can not be read now.
+    /// A stream cannot be read.
     pub async fn page(
         &self,
         from: Mark,

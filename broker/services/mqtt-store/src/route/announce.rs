@@ -1,7 +1,7 @@
-//! Putting a subscription's level in force before its SUBACK.
+//! Makes all nodes route a subscription's first topic level before its SUBACK is sent.
 //!
-//! In a cluster, the node writes an empty row for the level into the session stream, and waits until the others have read it. That
-//! also covers sessions that are never stored. Later subscriptions to the level do not wait.
+//! In a cluster, the node writes an empty row for the level into the session stream, and waits until the others have read it.
+//! That also covers sessions that are never stored. Later subscriptions to the level do not wait.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use super::levels::{ANNOUNCED_FOR, ANY, Levels};
 use crate::message::now_ms;
 use crate::store::{SESSIONS, Store};
 
-/// Has one token more than the subject of a session.
+/// Subject prefix of announcements, which have one more token than a session's subject.
 const PREFIX: &[u8] = b"$MQTT.sess.level.";
 const ANY_SUBJECT: &[u8] = b"$MQTT.sess.levels.any";
 /// How long subscribers rely on an announcement. Far less than [`ANNOUNCED_FOR`], so that their sessions are stored in time.
 const RELIED_ON_FOR: Duration = Duration::from_secs(120);
-/// A starting node takes an older row as expired, whatever the clocks' skew.
+/// A starting node treats an older row as expired. The margin covers any clock skew.
 const EXPIRED_MS: u64 = 24 * 3_600_000;
 /// A SUBSCRIBE with more filters announces all levels.
 const MAX_FILTERS: usize = 256;
@@ -134,7 +134,7 @@ impl SessionRoute {
         Ok(())
     }
 
-    /// Applies the row if it is an announcement. `is_new`: it was written while this node followed the stream.
+    /// Applies the row if it is an announcement. `is_new` says that it was written while this node was following the stream.
     pub(super) fn apply_announcement(&self, row: &StoredMessage, is_new: bool) {
         let Some(key) = row
             .subject

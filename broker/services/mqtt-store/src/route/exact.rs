@@ -1,4 +1,5 @@
-//! Which stored sessions subscribe to a subject. Only AMQP's `mandatory` and the flow view ask, so the index is built on first use.
+//! An index of the stored sessions that subscribe to a subject. Only AMQP's `mandatory` flag and the flow view need it, so it is
+//! built on first use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +16,11 @@ pub(super) struct Index {
     trie: Trie<Subscriptions>,
     next_seq: u64,
     inserted: usize,
-    /// Rebuilding drops the ended subscriptions that nobody asked about.
+    /// The index is rebuilt after this many insertions, which drops the ended subscriptions that no lookup has visited.
     rebuild_at: Option<usize>,
 }
 
-/// Each with its session's key and its filter.
+/// Pairs of session subject and filter.
 #[derive(Clone, Default)]
 struct Subscriptions(BTreeSet<(String, Vec<u8>)>);
 

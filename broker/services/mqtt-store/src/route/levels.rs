@@ -1,4 +1,5 @@
-//! The first topic levels that sessions subscribe to with QoS 1 or 2: a million sessions must not be a million routes.
+//! The first topic levels that sessions subscribe to with QoS 1 or 2. Routing by first level keeps a million sessions from
+//! becoming a million routes.
 
 use std::time::Duration;
 
@@ -6,11 +7,11 @@ use mainstem_core::interest::{Trie, Value};
 use mainstem_core::subject;
 use tokio::time::Instant;
 
-/// Stands for all levels that do not start with `$`.
+/// Catch-all for levels that do not start with `$`.
 pub(super) const ANY: &[u8] = b"*";
-/// Stands for all levels that do.
+/// Catch-all for levels that start with `$`.
 const ANY_SYSTEM: &[u8] = b"$";
-/// Further or longer levels are not told apart.
+/// Levels beyond these limits fall back to a catch-all.
 const MAX_LEVELS: usize = 10_000;
 const MAX_LEVEL_BYTES: usize = 256;
 /// How long an announced level is routed without a stored session or a live subscriber.
@@ -24,11 +25,11 @@ pub(super) struct Levels {
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Level {
-    /// A stored session has subscribed to it since this node started.
+    /// Whether a stored session has subscribed to it since this node started.
     pub(super) is_stored: bool,
-    /// When its last announcement ends.
+    /// Expiry of its last announcement.
     pub(super) until: Option<Instant>,
-    /// When this node saw an announcement being committed.
+    /// The time at which this node saw an announcement being committed.
     pub(super) witnessed: Option<Instant>,
 }
 

@@ -41,9 +41,9 @@ pub struct SessionRoute {
     store: watch::Receiver<Weak<Store>>,
     messages: ArcSwapOption<StreamRef>,
     levels: ArcSwap<Levels>,
-    /// Every subject may match until the stored sessions are read. Changes only under the lock of `progress`.
+    /// While the stored sessions are being read, every subject may match. Changes only under the lock of `progress`.
     is_loading: AtomicBool,
-    /// Nodes before format 4 do not announce their subscriptions.
+    /// Whether some nodes predate format 4, and so do not announce their subscriptions.
     has_old_peers: AtomicBool,
     progress: watch::Sender<Progress>,
     announcements: Mutex<HashMap<Box<[u8]>, Arc<Announcement>>>,
@@ -54,7 +54,7 @@ pub struct SessionRoute {
 struct Progress {
     /// Rows below this sequence are applied.
     next_seq: u64,
-    /// Loading ends behind this sequence.
+    /// Loading is complete once this sequence is applied.
     required_seq: u64,
 }
 
@@ -94,7 +94,7 @@ impl SessionRoutes {
 
     pub(crate) fn stream_changed(&self, stream: &StreamRef, exists: bool) {
         if &**stream.name() == MESSAGES.name {
-            // A successor of the same name may be reported first.
+            // A new stream with the same name may be reported before the old one's removal.
             self.of(stream.account()).messages.rcu(|known| match exists {
                 true => Some(Arc::new(stream.clone())),
                 false => known.clone().filter(|known| known.id() != stream.id()),
@@ -194,7 +194,7 @@ impl SessionRoute {
         }
     }
 
-    /// The last committed sequence of the session stream, which loading then has to reach.
+    /// Returns the last committed sequence of the session stream, and makes loading continue at least that far.
     async fn require_end(&self) -> Result<u64, Error> {
         let store = self.store()?;
         let end = store.end_of(&self.account.name, &SESSIONS).await?;

@@ -13,7 +13,7 @@ use crate::permissions::Denied;
 pub struct OperationError {
     pub code: ReplyCode,
     pub text: String,
-    /// Set where the code alone does not tell a wrong request from an unavailable queue.
+    /// The underlying error, where the code alone does not distinguish a bad request from an unavailable queue.
     pub cause: Option<Box<Error>>,
 }
 
@@ -60,7 +60,7 @@ impl OperationError {
         Self::new(ReplyCode::RESOURCE_LOCKED, text)
     }
 
-    /// A queue can not be used.
+    /// Converts a stream error from an operation on a queue.
     pub fn of_queue(error: &Error, queue: &str, vhost: &str) -> Self {
         match error {
             Error::StreamNotFound => Self::no_queue(queue, vhost),
@@ -88,7 +88,7 @@ pub(super) fn inequivalent(differs: &Inequivalent, vhost: &str) -> OperationErro
     ))
 }
 
-/// Why exchanges or bindings can not be so, in RabbitMQ's words.
+/// Converts a topology error to RabbitMQ's code and text.
 pub fn refused(refusal: &mainstem_exchanges::Refusal, vhost: &str) -> OperationError {
     use mainstem_exchanges::Refusal as Of;
     match refusal {

@@ -19,21 +19,21 @@ use crate::ownership::is_owner_there;
 use crate::permissions::{self, Denied};
 use crate::queues::{Backend, QueueError, Wish};
 
-/// How often it is looked whether a queue is still there whose connection has ended.
+/// Number and interval of the checks while a closed connection's exclusive queue is being deleted.
 const LOOKS: usize = 40;
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Who asks for a queue.
+/// The identity under which a queue operation runs.
 #[derive(Clone)]
 pub struct Asker {
     pub principal: Principal,
     pub vhost: Box<str>,
-    /// What the client's exclusive queues are marked with.
+    /// The owner ID of the client's exclusive queues.
     pub owner: Box<str>,
 }
 
 impl Asker {
-    /// An operator owns no exclusive queue.
+    /// Creates the requester for an operator, who owns no exclusive queue.
     pub fn operator(principal: &Principal) -> Self {
         Self {
             principal: principal.clone(),
@@ -62,12 +62,12 @@ impl Asker {
         }
     }
 
-    /// The stream of a queue that is there, and that is nobody else's. It has a consumer.
+    /// Returns the stream of an existing queue that is not exclusive to another connection. The stream has its consumer.
     pub async fn find(&self, store: &Backend, queue: &str) -> Result<StreamRef, OperationError> {
         self.get(store, &Wish::named(queue)).await
     }
 
-    /// Nobody takes anything out of such a queue.
+    /// The error for an operation that would remove messages from a stream queue.
     pub fn not_of_logs(&self, what: &str, queue: &str) -> OperationError {
         let text = format!(
             "{what} not supported by stream queue '{queue}' in vhost '{}'",
@@ -83,7 +83,7 @@ impl Asker {
             match store.queues.life_of(&found).owner {
                 Some(owner) if owner == self.owner => return Ok(found),
                 Some(owner) if is_owner_there(self.principal.account(), &owner) => break,
-                // It is being removed.
+                // Its owner has disconnected, so the queue is being deleted.
                 Some(_) => tokio::time::sleep(PAUSE).await,
                 None => return Ok(found),
             }
@@ -92,7 +92,7 @@ impl Asker {
     }
 }
 
-/// An account's exchanges, as this node knows them.
+/// This node's copy of an account's exchanges and bindings.
 pub async fn topology(store: &Backend, account: &str) -> Result<Arc<Topology>, OperationError> {
     store.queues.topology(account).await.map_err(|error| {
         let text = match error {
@@ -103,13 +103,13 @@ pub async fn topology(store: &Backend, account: &str) -> Result<Arc<Topology>, O
     })
 }
 
-/// What there is in a queue, with what this client has sent just now.
+/// A queue's message and consumer counts, including this client's pending publishes.
 pub async fn counts(store: &Backend, stream: &StreamRef) -> Result<Counts, Error> {
     store.streams.settle(stream.account(), stream.name()).await;
     store.queues.counts(stream).await
 }
 
-/// The queue that is wished for: made just now, or there already and the same.
+/// Creates the declared queue, or checks that the existing one is equivalent.
 pub async fn declare_queue(asker: &Asker, store: &Backend, wish: &Wish) -> Result<StreamRef, OperationError> {
     let stream = asker.get(store, wish).await?;
     if wish.is_made {
@@ -119,7 +119,7 @@ pub async fn declare_queue(asker: &Asker, store: &Backend, wish: &Wish) -> Resul
     Ok(stream)
 }
 
-/// A queue that is there is what the client asks for.
+/// Checks that an existing queue's owner, durability and auto-delete flag match the declaration.
 fn is_equal(queue: &str, vhost: &str, wanted: &Life, has: &Life) -> Result<(), OperationError> {
     if wanted.owner != has.owner {
         return Err(OperationError::locked(queue, vhost));
@@ -134,7 +134,7 @@ fn is_equal(queue: &str, vhost: &str, wanted: &Life, has: &Life) -> Result<(), O
     differs("auto_delete", wanted.is_auto_delete, has.is_auto_delete)
 }
 
-/// Deletes a queue, perhaps only if nobody reads it or if it is empty. Gives how many messages nobody had.
+/// Deletes a queue, optionally only if it is unused or empty. Returns its number of ready messages.
 pub async fn delete_queue(
     asker: &Asker,
     store: &Backend,
@@ -144,7 +144,7 @@ pub async fn delete_queue(
     let wish = Wish::named(name);
     asker.check(|who| permissions::delete_queue(who, &wish))?;
     let stream = match asker.find(store, name).await {
-        // That is what the client wants.
+        // Deleting a missing queue succeeds.
         Err(refusal) if refusal.code == ReplyCode::NOT_FOUND => return Ok(0),
         found => found?,
     };
@@ -162,7 +162,7 @@ pub async fn delete_queue(
     Ok(counts.ready)
 }
 
-/// Removes all messages of a queue that nobody has. Gives how many there were.
+/// Removes a queue's ready messages, and returns their number.
 pub async fn purge_queue(asker: &Asker, store: &Backend, name: &str) -> Result<u64, OperationError> {
     let stream = asker.find(store, name).await?;
     if store.queues.is_log(&stream) {

@@ -78,7 +78,7 @@ fn on_exchange(who: &Principal, right: &str, name: &str, may: fn(&Principal, &[u
     )
 }
 
-/// Publishing with one routing key. The keys of the default exchange, `""`, are queues.
+/// Checks permission to publish with one routing key. The keys of the default exchange, `""`, are queue names.
 pub fn publish(who: &Principal, exchange: &str, key: &[u8]) -> Decision {
     match exchange {
         "" => on_queue(who, WRITE, &String::from_utf8_lossy(key), Principal::may_publish),
@@ -94,7 +94,7 @@ pub fn publish(who: &Principal, exchange: &str, key: &[u8]) -> Decision {
     }
 }
 
-/// Answering by direct reply-to. The address cannot be guessed, so only deny rules apply.
+/// Checks permission to respond by direct reply-to. The address cannot be guessed, so only deny rules apply.
 pub fn reply(who: &Principal, subject: &[u8]) -> Decision {
     require(
         !who.denies_publish(subject),
@@ -103,7 +103,8 @@ pub fn reply(who: &Principal, subject: &[u8]) -> Decision {
     )
 }
 
-/// Having the broker publish messages with any routing key. A binding key does not limit those, because a `CC` key can match it.
+/// Checks permission to have the broker publish with any routing key. A binding key is no restriction, because a `CC` key can
+/// match it.
 fn forward(who: &Principal, exchange: &str) -> Decision {
     let (filter, what) = match exchange {
         "" => (ALL_QUEUES, "all queues"),
@@ -117,12 +118,13 @@ fn forward(who: &Principal, exchange: &str) -> Decision {
     )
 }
 
-/// Getting or purging messages.
+/// Checks permission to get or purge messages.
 pub fn read_queue(who: &Principal, name: &str) -> Decision {
     on_queue(who, READ, name, Principal::may_receive)
 }
 
-/// Having a queue collect topics. A queue has many readers, so denied subjects cannot be left out on delivery.
+/// Checks permission to have a queue collect topics. A queue has many readers, so denied subjects cannot be filtered out on
+/// delivery.
 pub(crate) fn collect(who: &Principal, filter: &[u8]) -> Decision {
     require(
         !filter.starts_with(b"$") && who.may_receive_all(filter, Reach::Topics),
@@ -131,7 +133,7 @@ pub(crate) fn collect(who: &Principal, filter: &[u8]) -> Decision {
     )
 }
 
-/// Consuming from a queue that already collects the topics of `collected`.
+/// Checks permission to consume from a queue that already collects the topics in `collected`.
 pub(crate) fn consume(who: &Principal, wish: &Wish, collected: &[Vec<u8>]) -> Decision {
     wish.topics.iter().try_for_each(|filter| collect(who, filter))?;
     for filter in collected {
@@ -165,7 +167,7 @@ pub fn declare_queue(who: &Principal, wish: &Wish) -> Decision {
         .map_or(Ok(()), |arguments| dead_letter(who, &wish.name, arguments))
 }
 
-/// A subscription's own queue can be deleted by whoever could create it.
+/// Any user who could create a subscription's own queue may also delete it.
 pub fn delete_queue(who: &Principal, wish: &Wish) -> Decision {
     match wish.is_implicit || !wish.topics.is_empty() {
         true => consume(who, wish, &[]).and_then(|()| declare_queue(who, wish)),
@@ -219,7 +221,7 @@ pub fn delete_exchange(who: &Principal, name: &str) -> Decision {
     on_exchange(who, CONFIGURE, name, Principal::may_manage)
 }
 
-/// Creating a binding or an alternate exchange, and keeping it in force.
+/// Checks permission to create a binding or an alternate exchange, and to keep it active.
 pub fn bind(who: &Principal, link: Link<'_>) -> Decision {
     read_exchange(who, link.source, link.key.unwrap_or(b"#"))?;
     bind_to(who, link.destination)

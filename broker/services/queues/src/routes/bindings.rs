@@ -1,4 +1,4 @@
-//! The bindings of an account's `amq.topic` as one destination.
+//! The bindings of an account's `amq.topic`, as a single routing destination.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,19 +18,19 @@ use super::presence;
 use crate::queues::Queues;
 use crate::{names, subject_by_priority, topics};
 
-/// The account's routing table owns it.
+/// Owned by the account's routing table.
 #[derive(Default)]
 pub(super) struct Bindings {
     account: Box<str>,
     service: OnceLock<(Arc<Topology>, Arc<Streams>)>,
-    /// How many bindings need each filter.
+    /// The number of bindings that need each filter.
     filters: Mutex<HashMap<Vec<u8>, usize>>,
-    /// An exchange was bound, which may route by headers.
+    /// Set once an exchange is bound to `amq.topic`, since it may route by headers.
     needs_headers: AtomicBool,
 }
 
 impl Queues {
-    /// The account has exchanges, so acknowledgements wait until its bindings are loaded.
+    /// Registers the account's exchange stream as a route source, so that acknowledgements wait until its bindings are loaded.
     pub(super) fn route_bindings(&self, exchanges: &StreamRef) {
         let bindings = self.bindings(exchanges.account());
         self.routes(exchanges.account())
@@ -38,7 +38,7 @@ impl Queues {
         self.load(&bindings);
     }
 
-    /// Loads the bindings of the accounts that were found while the streams started.
+    /// Loads the bindings of the accounts that were discovered while the stream service was starting.
     pub(crate) fn load_bindings(&self) {
         let all: Vec<_> = self
             .routes

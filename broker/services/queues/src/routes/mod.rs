@@ -1,4 +1,4 @@
-//! Queues as destinations of subjects: through the bindings of `amq.topic`, and as durable subscriptions.
+//! Routes subjects to queues, through the bindings of `amq.topic` and through durable subscriptions.
 
 mod bindings;
 mod presence;
@@ -25,7 +25,7 @@ const MAX_KEY_BYTES: usize = 255;
 pub(crate) struct QueueRoutes {
     pub(crate) router: Arc<Router>,
     bindings: Mutex<HashMap<Box<str>, Weak<Bindings>>>,
-    /// When this node learned of each durable subscription.
+    /// The time at which this node learned of each durable subscription.
     subscriptions: Mutex<HashMap<StreamId, Instant>>,
     consumed: Mutex<HashMap<StreamId, Weak<Presence>>>,
 }
@@ -111,7 +111,7 @@ impl Queues {
         }
     }
 
-    /// Returns when no node acknowledges a message without the durable subscription.
+    /// Waits until no node can acknowledge a message without routing it to this durable subscription.
     pub(crate) async fn enforce_subscription(&self, queue: &StreamRef) -> Result<(), Error> {
         let since = self.routes.subscriptions.lock().get(&queue.id()).copied();
         self.streams()?

@@ -1,4 +1,4 @@
-//! Whether a queue has a consumer on any node. Only then can a request that is routed to it get a response.
+//! Tracks whether a queue has a consumer on any node. Only then can a request that is routed to it get a response.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use mainstem_streams::StreamRef;
 
 use crate::queues::Queues;
 
-/// Interest in a subject that nobody publishes to. A node's consumers of a queue share one.
+/// Advertises a queue's local consumers to the cluster, as interest in a subject that is never published to. They share one
+/// instance.
 pub struct Presence {
     account: Arc<Account>,
     tap: Option<TapId>,

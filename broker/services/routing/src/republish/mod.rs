@@ -22,7 +22,7 @@ use crate::{Forwarded, Router, permissions};
 
 type Configs = HashMap<StreamId, (StreamRef, Arc<StreamConfig>)>;
 
-/// There is one for each start of the stream service.
+/// Republishes stored messages. Each start of the stream service creates a new one.
 pub struct Republisher {
     router: Arc<Router>,
     access: Arc<Access>,
@@ -41,7 +41,7 @@ impl Republisher {
         })
     }
 
-    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    /// See [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         let mut configs = self.configs();
         if let Some(config) =
@@ -55,13 +55,14 @@ impl Republisher {
         self.changed.notify_one();
     }
 
-    /// Releases the streams, which refer to their outlet and thereby to this.
+    /// Drops the stream references, breaking the reference cycle through their event handler.
     pub fn close(&self) {
         self.configs().clear();
         self.changed.notify_one();
     }
 
-    /// The subject on which a stream republishes a stored message, or why it does not. `None` if `republish` does not select it.
+    /// The subject on which a stream republishes a stored message, or the reason for refusing to. `None` if `republish` does not
+    /// select the message.
     pub fn destination(&self, stream: &StreamRef, subject: &[u8]) -> Option<Result<Vec<u8>, &'static str>> {
         let config = Arc::clone(&self.configs().get(&stream.id())?.1);
         let destination = config.active_republish()?.transform.apply(subject)?;
@@ -74,7 +75,7 @@ impl Republisher {
         Some(reason.map_or(Ok(destination), Err))
     }
 
-    /// Runs until it is dropped.
+    /// Runs one pump per republishing stream that this node leads, until the future is dropped.
     pub async fn run(self: Arc<Self>, streams: Arc<Streams>) {
         let (mut leads, mut reloads) = (streams.lead_changes(), self.access.reloads());
         let (mut tasks, mut running) = (JoinSet::new(), HashMap::<StreamId, AbortHandle>::default());
@@ -159,7 +160,7 @@ fn refusal(
     None
 }
 
-/// Adds nats-server's headers.
+/// Adds nats-server's republish headers.
 fn annotate(stream: &str, outgoing: Outgoing) -> Forwarded {
     let StoredMessage {
         seq,

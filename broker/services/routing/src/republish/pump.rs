@@ -1,8 +1,8 @@
-//! Empties one stream's outbox.
+//! Drains one stream's republish outbox.
 //!
 //! The first pass offers each batch to the durable destinations once, and then publishes it to live subscribers, whatever the
-//! outcome. A second pass retries what is not confirmed, so a full destination holds back only its own copies.
-//! The outbox is trimmed behind both, so a new leader may resend some messages. Durable destinations drop those.
+//! outcome. A second pass retries unconfirmed batches, so a full destination delays only its own copies. The outbox is trimmed
+//! behind both, so a new leader may resend some messages. Durable destinations drop those duplicates.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ const TRIM_INTERVAL: Duration = Duration::from_millis(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// How long live subscribers wait for the durable destinations of a batch.
+/// Maximum time that live subscribers wait for the durable destinations to store a batch.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same while a destination lacks an earlier batch.
+/// Replaces `STORE_TIMEOUT` while a destination lacks an earlier batch.
 const STALLED_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// A message that one stream has republished this often is in a cycle through other streams.
+/// A message that one stream has republished this many times is considered to be in a cycle through other streams.
 const MAX_ROUNDS: usize = 8;
 
 /// The key of the mark in which a stream keeps [`Progress::live`] during a stall, so that a new leader does not publish the
@@ -60,11 +60,11 @@ struct Batch {
     cycling: Vec<SourceSeq>,
 }
 
-/// The state of a pass that outlives its failures.
+/// A pass's backoff and log throttling, kept across attempts.
 #[derive(Default)]
 struct Retry {
     backoff: Duration,
-    /// Why the last attempt failed, unless a batch has succeeded since.
+    /// The last attempt's error, cleared when a batch succeeds.
     error: Option<Error>,
     stall_logged: Option<Instant>,
     refusal_logged: Option<Instant>,
@@ -173,7 +173,7 @@ impl Pump {
     /// The second pass. It returns when it has caught up with the first.
     async fn resend(&self, retry: &mut Retry) -> Result<(), Error> {
         let mut forwarder = self.forwarder().await?;
-        // This is how a destination reports a full outbox.
+        // A destination reports a full outbox as `TooManyRequests`.
         if retry.error == Some(Error::TooManyRequests) {
             let upstream = self.streams.upstream(&self.stream);
             if upstream.contains(&self.stream.id())
@@ -200,7 +200,8 @@ impl Pump {
         Ok(Forwarder::new(routes, self.stream.id(), level).republishing(&self.streams))
     }
 
-    /// Waits for messages after a sequence. Each is authorized by itself, so that a denied one stops no other.
+    /// Waits for outbox messages after a sequence. Each is authorized separately, so that a denied one does not block the
+    /// others.
     async fn read(&self, after: u64, retry: &mut Retry) -> Result<Batch, Error> {
         let stream = &self.stream;
         let (waiting, through) = self.streams.read_outbox(stream, after).await?;

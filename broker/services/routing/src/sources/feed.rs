@@ -1,4 +1,4 @@
-//! Copying from one origin to one destination.
+//! A feed: the task that copies messages from one origin to one destination.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const MAX_IN_FLIGHT: usize = 8;
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// At least what a stream counts for a message besides its subject, headers and payload.
+/// Upper bound on a stream's accounted size per message, beyond its subject, headers and payload.
 const MESSAGE_OVERHEAD: usize = 34;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -43,9 +43,9 @@ pub(super) enum Fault {
 
 #[derive(Clone, Default)]
 pub(super) struct State {
-    /// What is still to be copied: the filters, and the next sequence.
+    /// The filters and the next sequence to copy.
     pub(super) backlog: Option<(Arc<Filters>, u64)>,
-    /// Why it is stalled, and since when.
+    /// The error that stalled the feed, and when the stall began.
     pub(super) fault: Option<(Fault, Instant)>,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct Feed {
     pub(super) restart: Notify,
 }
 
-/// Lasts until the first error. The next one starts from what the destination has.
+/// One copying attempt, which lasts until the first error. The next attempt resumes from the destination's position.
 struct Session {
     level: Level5,
     /// Set if the destination republishes into a cycle with the origin, and a full outbox has stopped the feed.
@@ -165,7 +165,7 @@ impl Feed {
         }
     }
 
-    /// Whether both streams are as they were. The supervisor replaces the feed a moment after a change.
+    /// Checks that neither stream has changed. The supervisor replaces the feed only after a short delay.
     pub(super) fn check_current(&self, streams: &Streams) -> Result<(), Error> {
         let is_same = |stream: &StreamRef, config: &Arc<StreamConfig>| {
             streams.by_id(stream.id()).is_some()

@@ -1,5 +1,6 @@
-//! Mirrors and sources. As for `mainstem.to`, a task on the origin's leader (a *feed*) forwards committed messages, each linked to its
-//! predecessor. The only position is the destination's own mark or last sequence, so it is harmless if two nodes forward at once.
+//! Mirrors and sources. As with `mainstem.to`, a task on the origin's leader (a *feed*) forwards committed messages, each linked
+//! to its predecessor. The destination's own mark or last sequence is the only stored position, so it is harmless if two nodes
+//! forward at once.
 
 mod feed;
 mod rewind;
@@ -28,11 +29,11 @@ pub(crate) use self::rules::conditions;
 pub use self::rules::{filters, hold_name, imported_conditions, may_request, source_id};
 use crate::failures::Failures;
 
-/// Batches in flight on a node, of about 512 KiB each.
+/// Maximum batches in flight per node, of about 512 KiB each.
 const NODE_BATCHES: usize = 128;
 
 type Destination = (StreamRef, Arc<StreamConfig>);
-/// By destination and [`source_id`].
+/// Keyed by destination and [`source_id`].
 type Feeds = HashMap<(StreamId, StreamId), Arc<Feed>>;
 
 /// A node's mirrors and sources. It is created before the stream service starts, to learn of the existing ones.
@@ -48,7 +49,7 @@ pub struct Sources {
     running: Mutex<Option<(Arc<Service>, AbortHandle)>>,
 }
 
-/// Where a mirror or a source stores a message of its origin.
+/// The stream and subject under which a mirror or a source stores a message of its origin.
 pub struct SourcedCopy {
     pub stream: StreamRef,
     pub source: StreamSource,
@@ -56,7 +57,7 @@ pub struct SourcedCopy {
     pub subject: Vec<u8>,
 }
 
-/// Exists while the stream service runs.
+/// The part of [`Sources`] that exists only while the stream service runs.
 struct Service {
     sources: Arc<Sources>,
     streams: Arc<Streams>,
@@ -92,7 +93,7 @@ impl Sources {
         if let Some((_, task)) = self.running.lock().take() {
             task.abort();
         }
-        // A stream's handle keeps the outlet alive, which owns this.
+        // Break a reference cycle: stream handles keep the event handler alive, which owns `self`.
         self.destinations.lock().clear();
         self.feeds.send_replace(Feeds::default());
     }
@@ -107,7 +108,7 @@ impl Sources {
         if before.is_some() || !destinations.is_empty() {
             self.changed.notify_one();
         }
-        // A restored stream may bring holds with it. Queues have none.
+        // A restored stream may contain holding consumers. Queues have none.
         let may_have_holds = config
             .is_some_and(|config| config.retention != Retention::Limits && !config.name.starts_with('$'));
         if before.is_some() || may_have_holds {
@@ -140,7 +141,8 @@ impl Sources {
         mirrors.into_iter().map(|(_, stream)| stream).collect()
     }
 
-    /// The copies of a message that `origin` stores under `subject`. Their [`status`](Self::status) tells whether they are made now.
+    /// The copies of a message that `origin` stores under `subject`. [`status`](Self::status) reports whether copying is
+    /// currently running.
     pub fn copies(&self, origin: &StreamRef, subject: &[u8]) -> Vec<SourcedCopy> {
         let account = self.node.accounts.get_or_create(origin.account());
         let selects = |source: &&StreamSource| {

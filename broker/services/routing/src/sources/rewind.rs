@@ -1,4 +1,5 @@
-//! Where a source starts when it is added again. A stream keeps the mark of a removed source, which would override the start.
+//! Sets the start position of a source that is added again. A stream keeps a removed source's mark, which would otherwise
+//! override it.
 
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource};
@@ -6,7 +7,7 @@ use mainstem_streams::{Error, StreamRef, Streams};
 
 use super::{imported_conditions, source_id};
 
-/// The sequences that the search for a source's last copy reads first. Each further step reads twice as many.
+/// Initial window, in sequences, of the backward search for a source's last copy. It doubles with each step.
 const FIRST_WINDOW: u64 = 256;
 
 /// Moves the marks of the sources that `config` adds with a start position. As in nats-server, a source continues after the last

@@ -1,4 +1,4 @@
-//! What a source selects, what happens to its messages on the way, and who may set it up.
+//! Rules for mirrors and sources: filters, subject and header rewriting, and permissions.
 
 use std::borrow::Cow;
 
@@ -27,7 +27,7 @@ pub fn source_id(source: &StreamSource) -> StreamId {
     StreamId(hash(&[&source.name, &selection(source), consumer]) | (1 << 63))
 }
 
-/// The name of the consumer that holds the origin's messages.
+/// The name of the holding consumer, which keeps the origin's messages until they are copied.
 pub fn hold_name(config: &StreamConfig, source: &StreamSource) -> String {
     let kind = if config.mirror.is_some() { "MIRROR" } else { "SRC" };
     format!("JS_{kind}_{:016x}", hash(&[&config.name, &selection(source)]))
@@ -133,12 +133,12 @@ pub(crate) fn conditions<'a>(config: &StreamConfig, block: &'a [u8]) -> Conditio
     }
 }
 
-/// What a stream must remember of a migrated message: its ID, and that it need not be sourced again.
+/// The conditions for importing a migrated message: its ID, and its source position so that it is not sourced again.
 pub fn imported_conditions<'a>(config: &StreamConfig, block: &'a [u8], stored_ns: u64) -> Conditions<'a> {
     let link = headers::value(block, SOURCE_HEADER).and_then(|value| {
         let mut fields = std::str::from_utf8(value).ok()?.split(' ');
         let (name, seq) = (fields.next()?, fields.next()?.parse().ok()?);
-        // Before version 2.10, the header ended here.
+        // Before nats-server 2.10, the header ended here.
         let selected = fields.take(2).collect::<Vec<_>>().join(" ");
         let is_it = |source: &&StreamSource| {
             name.split(":C=").next() == Some(&*source.name)

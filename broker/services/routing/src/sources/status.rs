@@ -1,4 +1,4 @@
-//! What the leaders of an origin and a destination ask each other.
+//! Position and status requests between the leaders of an origin and a destination.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl Sources {
         join_all(streams).await
     }
 
-    /// Waits for the feeds of a new or changed origin, for the same reason.
+    /// Waits for the feeds of a new or changed origin to start, so that an interest stream keeps what is published next.
     pub async fn await_feeds(&self, account: &str, origin: &str) {
         let is_fed = |(stream, config): &&Destination| {
             **stream.account() == *account && config.origins().any(|source| *source.name == *origin)
@@ -86,7 +86,7 @@ fn failed(fault: &Fault) -> Status {
 }
 
 impl Service {
-    /// `None`: this node is the leader.
+    /// Sends a request to the stream's leader. Returns `None` if that is this node.
     async fn ask_leader<C: Call>(
         &self,
         stream: &StreamRef,

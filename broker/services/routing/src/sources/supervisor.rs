@@ -1,4 +1,4 @@
-//! Keeps a feed running for each origin that this node leads, and removes the holds that no feed needs.
+//! Keeps a feed running for each origin that this node leads, and deletes holding consumers that no feed needs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,7 +122,7 @@ impl Service {
 
     async fn keep_sweeping(&self) {
         loop {
-            // A feed that was stopped may still have been creating its hold.
+            // A stopped feed may still have been creating its holding consumer.
             for delay in [SWEEP_DELAY, 4 * RETRY] {
                 tokio::select! {
                     () = sleep(delay) => {}

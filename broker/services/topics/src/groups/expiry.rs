@@ -12,7 +12,7 @@ use crate::routes::position::GROUP_PREFIX;
 use crate::service::Topics;
 use crate::topic::Topic;
 
-/// Between two scans of an account's rows, unless the retention is shorter.
+/// Interval between scans of an account's rows, unless the retention is shorter.
 const INTERVAL: Duration = Duration::from_secs(600);
 /// Rows that are removed concurrently.
 const AT_ONCE: usize = 256;
@@ -46,7 +46,7 @@ async fn tend_account(store: &Topics, account: &str) -> Result<(), Error> {
     for entry in entries {
         entry.save(store).await.map_err(|_| Error::NotAvailable)?;
     }
-    // Without stored membership, it is unknown since when a group has been empty.
+    // Before format 5 membership is not stored, so it is unknown how long a group has been empty.
     if !is_due || store.streams.load_level() < 5 {
         return Ok(());
     }
@@ -63,7 +63,7 @@ async fn tend_account(store: &Topics, account: &str) -> Result<(), Error> {
         }
     }
     for group in groups {
-        // A forwarder without a position would start over.
+        // Keep the offsets of forwarders, which would otherwise start over.
         if !group.starts_with(GROUP_PREFIX)
             && let Ok(entry) = store.group(account, &group).await
         {

@@ -10,10 +10,10 @@ use super::offsets::{STREAM, TABLE, token};
 use crate::error::of_coordinator;
 use crate::service::Topics;
 
-/// Between the group and the instance's name. Only these rows have five tokens.
+/// Separates the group from the instance's name in a key. Only these rows have five tokens.
 const INFIX: &str = "rest.consumer.instance";
 
-/// An account's rows, during one term of this node as its coordinator.
+/// An account's instance rows, valid for one term of this node as its coordinator.
 pub struct InstanceTable {
     account: String,
     lead: Lead,
@@ -66,7 +66,7 @@ impl InstanceTable {
 }
 
 impl Topics {
-    /// Notes that `node` did not answer as the account's coordinator.
+    /// Invalidates the cached coordinator after `node` failed to respond as such.
     pub fn forget_coordinator(&self, account: &str, node: u64) {
         self.streams.forget_leader(account, STREAM, node);
     }

@@ -1,4 +1,4 @@
-//! How far groups are behind, for operators.
+//! Consumer group lag, for the admin API.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::offsets;
 use crate::service::Topics;
 use crate::topic::{Topic, stream_of};
 
-/// Partitions whose ends are asked for at once.
+/// Partitions whose end offsets are requested together.
 const AT_ONCE: usize = 1024;
 
 #[derive(Debug, Serialize)]
@@ -21,7 +21,7 @@ pub struct GroupLag {
     pub protocol: String,
     pub state: String,
     pub members: usize,
-    /// Of all partitions whose ends are known.
+    /// The sum over all partitions whose end offset is known.
     pub lag: u64,
     pub partitions: Vec<PartitionLag>,
 }
@@ -31,7 +31,7 @@ pub struct PartitionLag {
     pub topic: String,
     pub partition: i32,
     pub offset: i64,
-    /// `None`: nobody answers for the partition now.
+    /// `None` if the partition is unavailable.
     pub end: Option<u64>,
     pub lag: Option<u64>,
 }
@@ -51,7 +51,7 @@ impl GroupLag {
     }
 }
 
-/// The groups of an account in the order of their names, or one of them, without ends and lag. None, unless this node coordinates them.
+/// An account's groups in name order, or just `only`, without end offsets and lag. Empty unless this node coordinates them.
 pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
     if store.load_groups(account).await.is_err() {
         return Ok(Vec::new());
@@ -87,7 +87,7 @@ pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Res
     );
     read.await?;
     for group in groups.values_mut() {
-        // Of two the later one stays.
+        // Keep the later of two commits for the same partition.
         group.partitions.reverse();
         group
             .partitions
@@ -99,7 +99,7 @@ pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Res
     Ok(groups.into_values().collect())
 }
 
-/// The same with ends and lag.
+/// Like [`committed`], with end offsets and lag.
 pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
     let mut groups = committed(store, account, only).await?;
     let id = |of: &PartitionLag| {

@@ -1,4 +1,4 @@
-//! Who is in a group, by either protocol. All members speak the same one.
+//! A group's membership under either the classic or the KIP-848 protocol. All members use the same one.
 
 use std::time::Instant;
 
@@ -53,7 +53,7 @@ impl Members {
         }
     }
 
-    /// The same in a transaction, whose producer need not say which member it works for.
+    /// Like [`may_commit`](Self::may_commit), for a transactional commit, whose producer need not identify a member.
     pub(crate) fn may_commit_later(
         &mut self,
         whom: Whom<'_>,

@@ -1,5 +1,5 @@
-//! Groups of consumers. The node that leads the stream of an account's offsets coordinates all of its groups: it holds their members in
-//! memory, and stores them in that stream for its successor.
+//! Consumer groups. The leader of an account's offsets stream coordinates all of its groups: it holds their members in memory,
+//! and stores them in that stream for its successor.
 
 mod assigned;
 pub(crate) mod expiry;
@@ -33,11 +33,11 @@ pub(crate) use self::positions::fail_rest;
 use crate::error::of_coordinator;
 use crate::service::Topics;
 
-/// An account may have so many groups before it is looked which of them nobody needs any more.
+/// Group count per account at which unused groups start to be evicted from memory.
 const MANY: usize = 1024;
-/// Of a group.
+/// Maximum members per group.
 const MAX_MEMBERS: usize = 10_000;
-/// Memory for the members of all groups of an account.
+/// Memory limit for the members of all of an account's groups.
 const MAX_ACCOUNT_BYTES: usize = 128 << 20;
 /// Estimated memory of a member or a group, besides what clients supply.
 const OVERHEAD_BYTES: usize = 512;
@@ -48,20 +48,20 @@ pub(crate) struct Coordinator(Mutex<HashMap<String, Account>>);
 
 #[derive(Default)]
 struct Account {
-    /// The stream and the lead during which the rest is valid.
+    /// The stream and leadership term for which the other fields are valid.
     term: Option<(StreamId, Lead)>,
     /// Set once the stored groups are in `groups`.
     loaded: Arc<OnceCell<()>>,
-    /// When expired rows were last removed, and the last sequence of the stream then.
+    /// The time of the last removal of expired rows, and the stream's last sequence then.
     cleaned: Option<(Instant, u64)>,
     groups: HashMap<String, Arc<Entry>>,
-    /// How many were needed when that was looked at last.
+    /// The number of groups left after the last eviction.
     needed: usize,
     /// An upper estimate of the groups' memory, recounted when it reaches the limit.
     bytes: usize,
 }
 
-/// A group, during one lead of the stream of offsets. What is known from before means nothing.
+/// A group's state, valid for one leadership term of the offsets stream.
 pub(crate) struct Entry {
     name: String,
     stream: StreamRef,
@@ -69,14 +69,14 @@ pub(crate) struct Entry {
     members: Mutex<Members>,
     /// Whether the stored membership is outdated. Held while it is written.
     is_unsaved: tokio::sync::Mutex<bool>,
-    /// The stored membership may have members.
+    /// Whether the stored membership may be non-empty.
     is_stored: AtomicBool,
-    /// What was committed, once it was asked for. Whoever commits has its turn.
+    /// The committed offsets, loaded on first use. The lock serializes commits.
     pub(crate) offsets: tokio::sync::Mutex<Option<Offsets>>,
 }
 
 impl Topics {
-    /// The stream of an account's offsets, if this node leads it.
+    /// An account's offsets stream, if this node leads it.
     pub(crate) fn coordinated(&self, account: &str) -> Result<(StreamRef, Lead), ErrorCode> {
         let stream = self
             .streams
@@ -86,7 +86,7 @@ impl Topics {
         Ok((stream, lead))
     }
 
-    /// No other node has coordinated the account since, as a majority says.
+    /// Confirms with a quorum that this node has been the coordinator throughout `lead`.
     pub(crate) async fn confirm_lead(&self, account: &str, lead: Lead) -> Result<(), ErrorCode> {
         self.streams
             .catch_up(account, offsets::STREAM)
@@ -98,7 +98,7 @@ impl Topics {
         }
     }
 
-    /// Loads an account's stored groups, once per lead.
+    /// Loads an account's stored groups, once per leadership term.
     async fn load_groups(&self, account: &str) -> Result<(), ErrorCode> {
         let (stream, lead, loaded) = {
             let mut accounts = self.groups.lock();
@@ -137,7 +137,7 @@ impl Topics {
         loaded.get_or_try_init(load).await.copied()
     }
 
-    /// A group that this node coordinates.
+    /// Finds or creates a group that this node coordinates.
     pub(crate) async fn group(&self, account: &str, name: &str) -> Result<Arc<Entry>, ErrorCode> {
         self.load_groups(account).await?;
         if name.is_empty() {
@@ -230,7 +230,7 @@ impl Account {
         entry
     }
 
-    /// Forgets groups without members that nobody asks for: what they committed is read again when somebody does.
+    /// Evicts idle groups that are not in use. Their offsets are reloaded on demand.
     fn sweep(&mut self, stream: &StreamRef, lead: Lead) {
         let is_needed = |entry: &Arc<Entry>| {
             !entry.members().is_idle()
@@ -244,7 +244,7 @@ impl Account {
 }
 
 impl Entry {
-    /// Who is in the group by now.
+    /// Locks the membership, after expiring members that have timed out.
     pub(crate) fn members(&self) -> MutexGuard<'_, Members> {
         let mut members = self.members.lock();
         members.pass(Instant::now());

@@ -1,6 +1,6 @@
-//! What groups have committed: the last message of each subject of a stream that the account has for that. `GROUP.TOPIC.PARTITION` is
-//! the subject, and the payload `[version u8][offset varint][leader epoch signed][stream varint][metadata]`, followed by a 1 if
-//! the partition had reached that epoch.
+//! Committed offsets, stored as the last message per subject in an account's offsets stream. The subject is
+//! `GROUP.TOPIC.PARTITION`, and the payload `[version u8][offset varint][leader epoch signed][stream varint][metadata]`,
+//! followed by a 1 if the partition had reached that epoch.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +25,10 @@ pub(crate) const TABLE: Schema = Schema {
     remote: None,
 };
 
-/// A topic, and the number of one of its partitions.
+/// A topic name and partition number.
 pub(crate) type Partition = (String, i32);
 
-/// Where a consumer goes on.
+/// A committed offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Committed {
     pub(crate) offset: i64,
@@ -36,11 +36,11 @@ pub(crate) struct Committed {
     /// The partition had reached that epoch at the commit.
     pub(crate) is_known_epoch: bool,
     pub(crate) metadata: String,
-    /// The partition's stream: one that is made again under the same name is another one.
+    /// The ID of the partition's stream, which detects a topic recreated under the same name.
     pub(crate) stream: u64,
 }
 
-/// What one group has committed, by topic and partition, and where that stands.
+/// One group's committed offsets by partition, each with the sequence of its row.
 #[derive(Default)]
 pub(crate) struct Offsets(pub(crate) BTreeMap<Partition, (u64, Committed)>);
 
@@ -85,7 +85,7 @@ pub(super) fn group_of(subject: &[u8]) -> String {
     subject::tokens(subject).next().and_then(name).unwrap_or_default()
 }
 
-/// The topic and partition that a subject names, behind its group.
+/// Parses the topic and partition from an offset row's subject.
 pub(super) fn place(subject: &[u8]) -> Option<(String, i32)> {
     let mut tokens = subject::tokens(subject).skip(1);
     let topic = name(tokens.next()?)?;
@@ -93,7 +93,7 @@ pub(super) fn place(subject: &[u8]) -> Option<(String, i32)> {
     Some((topic, partition))
 }
 
-/// The stream of an account's offsets, which is made if there is none.
+/// Finds or creates an account's offsets stream.
 pub(crate) async fn stream(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
     let config = StreamConfig {
         name: STREAM.into(),
@@ -104,7 +104,8 @@ pub(crate) async fn stream(streams: &Streams, account: &str) -> Result<StreamRef
     streams.provide(account, &config).await
 }
 
-/// Shows what one group has committed, or all, with the sequence of each. Of one that comes twice the later one counts.
+/// Visits the committed offsets of one group, or of all, with their sequences. If a partition is visited twice, the later value
+/// applies.
 pub(crate) async fn each(
     streams: &Streams,
     account: &str,
@@ -127,7 +128,7 @@ pub(crate) async fn each(
     Ok(())
 }
 
-/// Forgets what a group has committed for a partition of a topic, or all of it.
+/// Deletes a group's offset for one partition, or all of the group's rows.
 pub(crate) async fn forget(
     streams: &Streams,
     account: &str,
@@ -142,7 +143,7 @@ pub(crate) async fn forget(
 }
 
 impl Entry {
-    /// All that the group has committed, unless that is known.
+    /// Returns `cached`, or else loads all of the group's offsets.
     pub(crate) async fn loaded(&self, store: &Topics, known: Option<Offsets>) -> Result<Offsets, ErrorCode> {
         if let Some(known) = known {
             return Ok(known);
@@ -161,7 +162,7 @@ impl Entry {
         Ok(offsets)
     }
 
-    /// Stores offsets that were decided at a sequence of the stream: what was stored since stays.
+    /// Stores offsets that were decided at `decided_seq` of the stream. An offset that was committed after that is kept.
     pub(crate) async fn commit(
         &self,
         store: &Topics,
@@ -169,7 +170,7 @@ impl Entry {
         decided_seq: u64,
     ) -> Result<(), ErrorCode> {
         let mut turn = self.offsets.lock().await;
-        // Unless all goes well, they are read again by whoever asks next.
+        // The cache stays empty after an error, so the next caller reloads it.
         let mut offsets = self.loaded(store, turn.take()).await?;
         let (chain, mut under_way) = (Chain::during(self.lead), Vec::new());
         for (place, committed) in commits {

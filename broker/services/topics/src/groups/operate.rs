@@ -1,4 +1,4 @@
-//! Groups as operators see them, and how they get rid of one.
+//! Admin requests on groups: describe, list and delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,7 @@ impl Scope<'_> {
         Ok(described)
     }
 
-    /// Who is told that there is no such group asks by the classic protocol.
+    /// After `GROUP_ID_NOT_FOUND`, clients fall back to the classic request.
     pub async fn describe_assigned(&self, group: &str) -> Result<DescribedConsumers, ErrorCode> {
         match &*self.entry(group).await?.members() {
             members if members.is_assigned() => Ok(members
@@ -46,7 +46,7 @@ impl Scope<'_> {
         }
     }
 
-    /// Those with members, and those that have committed something. Each node tells of those that it coordinates.
+    /// Lists the groups that have members or committed offsets. Each node reports only those that it coordinates.
     pub async fn list_groups(&self, request: &ListGroupsRequest) -> ListGroupsResponse {
         let account = self.account();
         if self.store.coordinated(account).is_err() {
@@ -111,7 +111,7 @@ impl Scope<'_> {
         }
         self.check_forwarder_group(group)?;
         let entry = self.entry(group).await?;
-        // Nobody commits meanwhile.
+        // Block commits during the deletion.
         let mut offsets = entry.offsets.lock().await;
         entry.save(self.store).await?;
         // The row of a member that joins now must not be purged.
@@ -129,7 +129,7 @@ impl Scope<'_> {
         }
     }
 
-    /// Forgets what a group has committed for partitions that no member reads.
+    /// Deletes a group's offsets for partitions that no member subscribes to.
     pub async fn forget_offsets(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
         let entry = async {
             self.check_forwarder_group(&request.group)?;

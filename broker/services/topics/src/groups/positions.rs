@@ -1,4 +1,4 @@
-//! How far groups have come: what they commit, and ask for.
+//! `OffsetCommit` and `OffsetFetch`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -15,9 +15,9 @@ use crate::records::epochs;
 use crate::scope::Scope;
 use crate::topic::Topic;
 
-/// What a client may note with an offset, as with Kafka.
+/// Maximum metadata per committed offset, as in Kafka.
 const MAX_METADATA_BYTES: usize = 4096;
-/// Each stored offset repeats the group's name.
+/// Bounds the size of a commit, in which each stored offset repeats the group's name.
 const MAX_NAME_BYTES_PER_COMMIT: usize = 32 << 20;
 
 /// Applies a coordinator's error to all partitions that exist and are authorized.
@@ -51,7 +51,7 @@ impl Scope<'_> {
         }
     }
 
-    /// What is refused of some offsets, and the others.
+    /// Validates a commit. Returns the result for each partition, and the offsets to store.
     pub(crate) fn check_commits(
         &self,
         group: &str,

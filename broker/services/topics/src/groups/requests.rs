@@ -1,4 +1,4 @@
-//! What members of groups ask. What they commit and what operators see have files of their own.
+//! Membership requests: find coordinator, join, sync, heartbeat and leave.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::error::{Refused, refused};
 use crate::scope::Scope;
 use crate::topic::Topic;
 
-/// Time between two looks at whether a group still waits for somebody.
+/// Interval at which a waiting request checks the group's timeouts.
 const LOOK: Duration = Duration::from_millis(100);
 
 impl Scope<'_> {
@@ -30,7 +30,7 @@ impl Scope<'_> {
         self.store.group(self.account(), group).await
     }
 
-    /// The group, if its account has memory for `bytes` more.
+    /// Returns the group after reserving `bytes` of its account's memory.
     async fn entry_with_room(&self, group: &str, bytes: usize) -> Result<Arc<Entry>, ErrorCode> {
         let entry = self.entry(group).await?;
         if bytes > 0 {
@@ -99,7 +99,7 @@ impl Scope<'_> {
         self.heard(&entry, answer).await.unwrap_or_else(refused)
     }
 
-    /// What a group has to say, when it does.
+    /// Waits for the group's response to a join or sync, and stores the membership before returning it.
     async fn heard<T>(&self, entry: &Entry, mut answer: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
         loop {
             match timeout(LOOK, &mut answer).await {
@@ -107,7 +107,7 @@ impl Scope<'_> {
                     entry.save(self.store).await?;
                     return answer.map_err(|_| ErrorCode::NOT_COORDINATOR);
                 }
-                // All others have gone to the node that coordinates now.
+                // The other members have moved to the new coordinator.
                 Err(_) if self.store.coordinated(self.account())?.1 != entry.lead => {
                     return Err(ErrorCode::NOT_COORDINATOR);
                 }
@@ -172,7 +172,7 @@ impl Scope<'_> {
         }
     }
 
-    /// A pattern matches only what the client may read.
+    /// Resolves a subscription to topics. A pattern matches only topics that the client may read.
     fn resolve(&self, subscription: &Subscription) -> Result<PartitionCounts, ErrorCode> {
         let may_read = |topic: &Topic| self.may(topic, Topic::may_read);
         let mut topics: Vec<_> = subscription

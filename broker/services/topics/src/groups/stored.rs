@@ -27,7 +27,7 @@ pub(super) fn key(group: &str) -> String {
     format!("{}.members", offsets::token(group))
 }
 
-/// The groups that have members. Their sessions start over.
+/// Loads the groups that have members. Their session timeouts restart.
 pub(super) async fn load(store: &Topics, account: &str) -> Result<HashMap<String, Members>, Error> {
     let session = Duration::from_millis(store.options.load().session_timeout_ms);
     let restore = |row: &[u8]| {
@@ -61,7 +61,7 @@ impl Members {
         std::mem::take(&mut self.classic.is_changed) | std::mem::take(&mut self.assigned.is_changed)
     }
 
-    /// Empty if there is nobody to restore.
+    /// Encodes to nothing if there are no members to restore.
     fn encode(&self) -> Vec<u8> {
         let classic = Some(self.classic.stored()).filter(|group| !group.members.is_empty());
         let assigned = self.is_assigned().then(|| self.assigned.stored());

@@ -1,7 +1,8 @@
-//! Appending: each batch is stored as it came.
+//! Appends produced batches, each stored as it arrived.
 //!
-//! The partition remembers the last batches of each producer that numbers them: one that is sent again is answered with its first
-//! offset, and one out of turn is refused. While some node of the cluster is too old for that, the numbers are the batch's message id.
+//! A partition remembers the last batches of each idempotent producer. A retried batch gets its original offset, and an
+//! out-of-order one is refused. While any node is too old for that, the producer ID and sequence serve as the batch's message ID
+//! instead.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::service::{Topics, count};
 use crate::topic::Topic;
 use crate::transactions::requests::writer;
 
-/// Between two looks at whether a stream takes more.
+/// Interval for checking whether a full stream accepts writes again.
 const STALL_CHECK: Duration = Duration::from_millis(1);
 
 type Outcome = BoxFuture<'static, Result<Place, Error>>;
@@ -131,7 +132,7 @@ impl Scope<'_> {
             ErrorCode::INVALID_PRODUCER_ID_MAPPING
             | ErrorCode::INVALID_REQUEST
             | ErrorCode::POLICY_VIOLATION => error,
-            // As Kafka says it: all producers try again then.
+            // Kafka uses this code here because all producers retry it.
             _ => ErrorCode::NOT_ENOUGH_REPLICAS,
         })
     }
@@ -229,7 +230,7 @@ async fn store(
     })
 }
 
-/// What tells a numbered batch from all others. It is stored.
+/// The message ID of an idempotent producer's batch. It is stored, so it must not change.
 fn number_of(batch: &Batch<'_>) -> Vec<u8> {
     let mut id = b"K".to_vec();
     id.extend_from_slice(&batch.producer_id().to_be_bytes());
@@ -239,9 +240,9 @@ fn number_of(batch: &Batch<'_>) -> Vec<u8> {
 }
 
 impl Appending {
-    /// The offset of the first record, and the time that all were given.
+    /// Waits for the commit. Returns the first record's offset, and the log append time if the topic sets one.
     pub async fn stored(self, until: Instant, sequences: &Sequences) -> Result<(i64, Option<i64>), Refusal> {
-        // One that takes too long may be stored or not.
+        // After a timeout, the batch may or may not be stored.
         let outcome = timeout_at(until, self.outcome).await;
         let outcome = outcome.unwrap_or(Err(Error::OutcomeUnknown));
         if let Some(numbered) = &self.numbered {

@@ -1,8 +1,8 @@
-//! Compacted topics: of each key the last record stays.
+//! Log compaction: keeps only the last record of each key.
 //!
-//! The node that leads a partition reads what came since the last time and notes where each key stands last, then reads it from its
-//! beginning and has what is superseded removed, the oldest first: so a tombstone never goes before what it buries. The log's cleaner
-//! frees the room. One partition is worked on at a time.
+//! A partition's leader scans the records added since the last round to find each key's latest sequence. It then scans from the
+//! start and removes superseded records, oldest first, so a tombstone is never removed before the records that it deletes. The
+//! log cleaner reclaims the space. Partitions are compacted one at a time.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::ControlFlow;
@@ -16,19 +16,19 @@ use crate::records::scan::Scan;
 use crate::service::{Topics, count};
 use crate::settings::Compaction;
 
-/// Keys of one round: 25 MiB. The rest has its turn in the next one.
+/// Maximum keys per round (25 MiB). The remaining records wait for the next round.
 const MAX_KEYS: usize = 900_000;
-/// Stretches of records that are removed at once.
+/// Maximum sequence ranges per removal command.
 const RANGES: usize = 1024;
 const VERSION: u8 = 1;
 
-/// How far a partition is compacted. It is stored with it.
+/// A partition's compaction progress, stored with the partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Note {
-    /// Up to here no key stands twice, and so many records are left.
+    /// Keys are unique up to `clean_seq`, and `kept` records remain in that range.
     clean_seq: u64,
     kept: u64,
-    /// Tombstones up to here have had nothing to bury since then; 0: there are none.
+    /// Tombstones up to this sequence have had no older records since `tombstones_since_ms`; 0 if there are none.
     buried_seq: u64,
     buried_ms: i64,
 }
@@ -54,7 +54,8 @@ impl Note {
     }
 }
 
-/// Where each key stands last. Keys are known by 128 bits of a hash that no producer knows.
+/// The latest sequence of each key. Keys are identified by a 128-bit hash with a secret seed, so producers cannot force
+/// collisions.
 #[derive(Default)]
 struct Latest {
     secret: RandomState,
@@ -67,7 +68,7 @@ impl Latest {
     }
 }
 
-/// Compacts the partitions that this node leads, where it is worth it.
+/// Compacts the partitions that this node leads and that are due.
 pub(crate) async fn tend(store: Arc<Topics>) {
     for stream in store.streams.select(|config| Compaction::of(config).is_some()) {
         if let Err(error) = (Round {
@@ -91,7 +92,7 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// `None`: it is not this node's business, or not any more.
+    /// Returns `None` if this node does not lead the partition, or it is not compacted.
     fn settings(&self) -> Option<Compaction> {
         self.store.streams.lead_of(self.stream)?;
         Compaction::of(
@@ -102,7 +103,7 @@ impl Round<'_> {
         )
     }
 
-    /// The last sequence that was stored at least so long ago.
+    /// The last sequence that was stored at least `age_ms` ago.
     async fn older_than(&self, age_ms: i64) -> Result<u64, Error> {
         let at_ns = (self.store.now_ms() - age_ms).max(0) as u64 * 1_000_000;
         Ok(self
@@ -150,7 +151,8 @@ impl Round<'_> {
         .await
     }
 
-    /// Returns how far it came.
+    /// Maps keys to their latest sequence. Also returns the last sequence covered, which is below `to` if the key limit was
+    /// reached.
     async fn find_latest(&self, from: u64, mut to: u64) -> Result<(Latest, u64), Error> {
         let mut latest = Latest::default();
         let mut scan = Scan::new(&self.store.streams, self.stream, from, to);

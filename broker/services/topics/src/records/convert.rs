@@ -1,6 +1,6 @@
-//! Records as messages of others, and messages of others as records.
+//! Converts between Kafka records and the messages of other protocols.
 //!
-//! Keys and headers are converted by [`mainstem_message::kafka`]. A message without a key has its subject as the key.
+//! Keys and headers are converted by [`mainstem_message::kafka`]. A message without a key gets its subject as the key.
 
 use std::ops::ControlFlow;
 
@@ -14,12 +14,12 @@ use super::decode::{INLINE_BYTES, MAX_RECORD_BYTES, STORED_BYTES, read};
 /// The record header for a subject that is not the key.
 const SUBJECT: &[u8] = b"Mainstem-Subject";
 
-/// Shows the records of a batch as messages, from number `from` on. Returns how many were passed over, because they can not be read.
+/// Visits a batch's records as messages, starting at index `from`. Returns the number of unreadable records that were skipped.
 pub fn unpack(stored: &Stored<'_>, from: u32, show: Show<'_>) -> u64 {
     unpack_within(stored, from, STORED_BYTES, show).unwrap_or_default()
 }
 
-/// As [`unpack`]; `None` if that takes too long for an async task.
+/// Like [`unpack`], but returns `None` if the batch is too large to decompress on an async task.
 pub fn try_unpack(stored: &Stored<'_>, from: u32, show: Show<'_>) -> Option<u64> {
     unpack_within(stored, from, INLINE_BYTES, show)
 }
@@ -62,7 +62,7 @@ fn unpack_within(stored: &Stored<'_>, from: u32, limit: usize, show: Show<'_>) -
     Some(passed_over)
 }
 
-/// The header block of a record; empty: there is nothing to say.
+/// The header block for a record's key and headers; empty if it has neither.
 pub(crate) fn block(record: &Record<'_>) -> Vec<u8> {
     kafka::encode(
         record.key,
@@ -70,7 +70,7 @@ pub(crate) fn block(record: &Record<'_>) -> Vec<u8> {
     )
 }
 
-/// Adds a message to a batch, at its offset.
+/// Appends a message to a batch as a record at its own offset.
 pub(crate) fn pack(builder: &mut BatchBuilder, of: &Fetched, subject: &[u8], block: &[u8], payload: &[u8]) {
     let decoded = kafka::decode(block);
     let mut headers: Vec<_> = decoded
@@ -88,14 +88,15 @@ pub(crate) fn pack(builder: &mut BatchBuilder, of: &Fetched, subject: &[u8], blo
     builder.push(offset_of(of.first_seq), &entry);
 }
 
-/// Where a message stands in a partition.
+/// Converts a stream sequence to a Kafka offset.
 pub(crate) fn offset_of(seq: u64) -> i64 {
     seq as i64 - 1
 }
 
-/// A batch as it is without those of its records that were removed, uncompressed. The offsets of the others stay. `gone` is sorted.
-/// It ends with the record that exceeds `max_bytes`. `limit` is as in [`read`].
-/// Of a malformed batch, the records before the fault remain.
+/// Rebuilds a batch, uncompressed, without the sorted sequences in `deleted`. The other records keep their offsets. It ends with
+/// the record that exceeds `max_bytes`. `limit` is as in [`read`].
+///
+/// If the batch is malformed, the records before the fault are kept.
 pub(crate) fn without(
     data: &[u8],
     first_seq: u64,
@@ -129,11 +130,11 @@ pub fn thin(stored: &Stored<'_>, gone: &[u64]) -> Option<Vec<u8>> {
         Compression::None => left.finish(),
         _ => left.finish_compressed(Compression::Gzip, Some(3)).ok()?,
     };
-    // One that was too large to be read would be lost.
+    // Keep the original if a record was too large to read, since it would be lost.
     is_without(&Batch::read(&left).ok()?.0, gone).then_some(left)
 }
 
-/// It has all of its records but these.
+/// Whether the batch already omits the deleted records, and no others.
 pub(crate) fn is_without(batch: &Batch<'_>, gone: &[u64]) -> bool {
     batch.count() as usize + gone.len() == batch.last_offset_delta() as usize + 1
 }

@@ -1,4 +1,4 @@
-//! Decompressing batches without stalling the threads that all clients share.
+//! Decompresses batches without stalling the threads that all clients share.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use mainstem_streams::{Error, Streams};
 use wire_kafka::{Batch, Compression, InvalidBatch, InvalidRecords, Records, Seen};
 
-/// What an async task may decompress at once.
+/// Maximum bytes that an async task may decompress inline.
 pub(crate) const INLINE_BYTES: usize = 4 << 20;
-/// Decompressed size of a new batch.
+/// Maximum decompressed size of a produced batch.
 pub(crate) const PRODUCED_BYTES: usize = 64 << 20;
 /// Decompressed size up to which a stored batch is read: earlier versions accepted any.
 pub(crate) const STORED_BYTES: usize = 256 << 20;
@@ -58,7 +58,7 @@ pub(crate) fn is_well_formed(data: &[u8], limit: usize) -> Result<bool, InvalidR
     Ok(batch.check() != Err(InvalidBatch::Framing))
 }
 
-/// Shows the records of a batch with their numbers, decompressing at most `limit` bytes.
+/// Visits a batch's records with their indexes, decompressing at most `limit` bytes.
 pub(crate) fn read(
     data: &[u8],
     limit: usize,
@@ -66,7 +66,8 @@ pub(crate) fn read(
 ) -> Result<(), InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
     let mut records = Records::new(&batch, MAX_RECORD_BYTES)?.limited(limit.max(data.len()));
-    // Only what was written here has gaps. Of a producer's records the places count, whatever they say.
+    // Only batches that this broker rebuilt have gaps. In a producer's batch, use each record's position and ignore its offset
+    // delta.
     let has_gaps = batch.count() <= batch.last_offset_delta();
     let mut number = 0;
     while let Some(seen) = records.next()? {

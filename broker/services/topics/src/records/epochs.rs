@@ -121,7 +121,7 @@ mod tests {
             [Some(true), Some(false)]
         );
         assert_eq!(Epochs::default().predates_validation(0), None);
-        // After a recovery.
+        // Disaster recovery has reset the current epoch.
         epochs.current = Some(3);
         assert_eq!((epochs.of(10), epochs.end_of(2)), (-1, (2, 20)));
     }

@@ -1,4 +1,4 @@
-//! Fetch: batches go out as they are stored, from the node that leads the partition's stream.
+//! Fetch: the partition's leader returns batches as they are stored.
 
 use bytes::Bytes;
 use mainstem_core::auth::Reach;
@@ -12,7 +12,7 @@ use crate::error::code;
 use crate::scope::Scope;
 use crate::topic::Topic;
 
-/// Messages of others are put together into batches of about that size.
+/// Messages from other protocols are packed into batches of about this size.
 const PACKED_BYTES: usize = 256 << 10;
 /// A rebuilt batch is uncompressed. It is split at this size, because clients refuse very large responses.
 const REBUILT_BYTES: usize = 16 << 20;
@@ -25,7 +25,7 @@ pub enum Isolation {
 
 /// One pass over partitions that share a size limit.
 pub struct Fetch {
-    /// Bytes left; `None`: no records are read.
+    /// Remaining byte budget. With `None`, no records are read.
     room: Option<usize>,
     isolation: Isolation,
     pub bytes: usize,
@@ -38,7 +38,7 @@ pub struct Fetch {
     pub consumed: Vec<(String, u64)>,
 }
 
-/// Records that an answer had no room for, of the first partition that has some: the client is likely to ask for them next.
+/// The first partition's records that did not fit in a response. The client will probably fetch them next.
 pub struct Rest {
     stream: StreamRef,
     from: u64,
@@ -46,7 +46,7 @@ pub struct Rest {
 }
 
 impl Rest {
-    /// The disk is read while the client is busy with what it got.
+    /// Prefetches the records from disk while the client processes the response.
     pub async fn read_ahead(self, streams: &Streams) {
         let Self { stream, from, bytes } = self;
         streams
@@ -66,7 +66,7 @@ impl Isolation {
 }
 
 impl Fetch {
-    /// The first batch is returned even if it exceeds `max_bytes`. With `None`, only offsets are.
+    /// The first batch is returned even if it exceeds `max_bytes`. With `None`, only offsets are returned.
     pub fn new(max_bytes: Option<usize>, isolation: Isolation) -> Self {
         Self {
             room: max_bytes,
@@ -92,7 +92,7 @@ impl Fetch {
         let (mut stream, mut ends) = scope.led(topic, partition)?;
         let from = offset.saturating_add(1);
         if from > ends.last_seq as i64 + 1 {
-            // Who led before may have known more than this node has heard yet.
+            // The previous leader may have acknowledged records that this node has not applied yet.
             (stream, ends) = scope.caught_up(topic, partition).await?;
         }
         if from < ends.start_seq as i64 || from > ends.last_seq as i64 + 1 {
@@ -112,7 +112,7 @@ impl Fetch {
             records.close();
             match read {
                 Ok(()) => {}
-                // What precedes a failure is returned, and the next fetch reports it.
+                // Return the records read before the failure; the next fetch reports it.
                 Err(_) if records.bytes > 0 => self.is_full = true,
                 Err(Error::NotAvailable) if !streams.is_clustered() => {
                     return Err(ErrorCode::KAFKA_STORAGE_ERROR);
@@ -144,7 +144,7 @@ impl Fetch {
     }
 }
 
-/// Records of an answer, up to a size.
+/// Collects one partition's records for a response, up to a size limit.
 #[derive(Default)]
 struct Records {
     pieces: Vec<Bytes>,
@@ -152,12 +152,12 @@ struct Records {
     count: u64,
     bytes: usize,
     room: usize,
-    /// The answer has none yet: one batch goes out, however large it is.
+    /// The response is still empty, so the first batch is included whatever its size.
     is_first: bool,
     is_full: bool,
-    /// The sequence of the first record for which it had no room.
+    /// The sequence of the first record that did not fit.
     left_out: Option<u64>,
-    /// Messages of others that are being put together.
+    /// The batch being built from messages of other protocols.
     packed: Option<BatchBuilder>,
     epochs: Epochs,
     validated_since_ms: Option<i64>,
@@ -206,7 +206,8 @@ impl Records {
         Ok(())
     }
 
-    /// Returns a batch that has to be parsed instead: it has deleted records, or was never validated.
+    /// Adds a stored record. If it is a batch that must be parsed first, because it has deleted records or was never validated,
+    /// returns it instead.
     fn add<'a>(&mut self, record: &'a Fetched) -> Option<&'a Bytes> {
         match &record.kept {
             Kept::Message {
@@ -243,7 +244,7 @@ impl Records {
                     self.push_stored(&batch, data, offset);
                 }
             }
-            // Nobody here can read it.
+            // Batches in other formats cannot be read here.
             Kept::Batch { .. } => {}
         }
         None
@@ -320,7 +321,7 @@ impl Records {
         self.push(built.into());
     }
 
-    /// So many bytes may follow; `is_begun`: they belong to a batch that is in the answer already.
+    /// Whether `bytes` more fit, updating `is_full`. `is_begun`: they extend a batch that is already part of the response.
     fn has_room(&mut self, bytes: usize, is_begun: bool) -> bool {
         let is_empty = self.pieces.is_empty() && !is_begun;
         self.is_full = self.bytes + bytes > self.room && !(is_empty && self.is_first);
@@ -332,7 +333,7 @@ impl Records {
         self.pieces.push(piece);
     }
 
-    /// What was put together so far is a batch.
+    /// Finishes the batch being built, if any.
     fn close(&mut self) {
         if let Some(packed) = self.packed.take() {
             self.push_built(packed.finish());

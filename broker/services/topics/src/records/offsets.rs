@@ -1,4 +1,4 @@
-//! Where partitions begin and end, what came at a time, and how they begin later.
+//! Offset lookups by position or timestamp, and deletion of old records.
 
 use mainstem_streams::PurgeOptions;
 use wire_kafka::ErrorCode;
@@ -41,7 +41,7 @@ impl Scope<'_> {
         {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
-        // The sequence of the last record that goes.
+        // The sequence of the last record to delete.
         let up_to = match before {
             None => last,
             Some(offset) => u64::try_from(offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?,
@@ -58,13 +58,13 @@ impl Scope<'_> {
         };
         let purged = streams.purge(stream.account(), stream.name(), purge).await;
         purged.map_err(|error| code(&error))?;
-        // Where another node leads by now, this one's replica may not know yet.
+        // If leadership has just moved, this replica may not have applied the purge yet.
         let ends = streams.ends(stream.account(), stream.name());
         ends.map(|ends| offset_of(ends.start_seq.max(up_to + 1)))
             .map_err(|error| code(&error))
     }
 
-    /// An offset, and the time of its record, if that was asked for. -1: there is none.
+    /// Returns an offset and, for a timestamp lookup, its record's timestamp. Missing values are -1.
     pub async fn find_offset(
         &self,
         topic: Option<&Topic>,

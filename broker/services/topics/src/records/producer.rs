@@ -31,7 +31,7 @@ pub struct Produced {
 /// Records that await their commit.
 #[derive(Default)]
 pub struct Producing {
-    /// Each with its partition and the indexes of its records.
+    /// Each batch with its partition and the indexes of its records.
     batches: Vec<(i32, Vec<usize>, Result<Appending, Refusal>)>,
     sequences: Sequences,
 }

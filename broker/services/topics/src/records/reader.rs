@@ -1,4 +1,4 @@
-//! Reads decoded, committed records on any node, by asking the partitions' leaders.
+//! Reads decoded, committed records on any node, by calling the partitions' leaders.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -29,12 +29,12 @@ pub const BEGINNING: i64 = -2;
 /// A wait on another node cannot be cancelled, so it is kept short.
 const REMOTE_WAIT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause when a partition cannot be watched.
+/// Delay when a partition cannot be watched.
 const BACKOFF: Duration = Duration::from_millis(200);
-/// What each record and header counts at least, so that a size limit also bounds their number.
+/// Minimum accounted size of each record and header, so that a size limit also bounds their number.
 const MIN_BYTES: usize = 64;
 
-/// The partitions that one node leads.
+/// The part of a read that goes to one leader.
 struct Share {
     streams: Vec<StreamRef>,
     indexes: Vec<usize>,
@@ -132,7 +132,7 @@ impl Scope<'_> {
         }
     }
 
-    /// Also returns an empty result for each cursor, with an error if it has no share.
+    /// Groups cursors by leader. Also returns an empty result for each cursor, with an error if it cannot be read.
     fn by_leader(&self, cursors: &[Cursor]) -> (BTreeMap<u64, Share>, Vec<PartitionRecords>) {
         let (streams, mut shares) = (&self.store.streams, BTreeMap::new());
         let mut place = |index, cursor: &Cursor| {

@@ -11,7 +11,7 @@ use crate::orders::{Change, Order};
 use crate::service::Topics;
 use crate::topic;
 
-/// Younger records stay, so that consumers get all of a burst.
+/// Records younger than this are kept, so that consumers get all of a burst.
 const GRACE_NS: u64 = 10_000_000_000;
 /// Partitions that are trimmed concurrently.
 const AT_ONCE: usize = 16;

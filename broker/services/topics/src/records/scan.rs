@@ -1,4 +1,4 @@
-//! Looking at the records of a partition, a piece at a time.
+//! Scans a partition's records in chunks.
 
 use std::ops::{ControlFlow, Range};
 
@@ -8,10 +8,10 @@ use wire_kafka::{Batch, InvalidRecords, Seen};
 
 use super::decode;
 
-/// What is read at once. Between two pieces others have their turn.
+/// Bytes read per chunk. The scan yields between chunks.
 const PIECE_BYTES: u64 = 256 << 10;
 
-/// A record that is there.
+/// The metadata of a record that has not been deleted.
 pub(crate) struct Scanned<'a> {
     pub(crate) seq: u64,
     pub(crate) timestamp_ms: i64,
@@ -36,7 +36,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Shows the next records, but for those of batches that are older than `since_ms`. False: that was all, or enough.
+    /// Visits the next chunk of records, skipping batches older than `since_ms`. Returns false at the end, or if `visit` breaks.
     pub(crate) async fn next(
         &mut self,
         since_ms: i64,
@@ -83,7 +83,7 @@ async fn each(
         Kept::Batch { data, .. } => data,
         Kept::Message { subject, headers, .. } => {
             let timestamp_ms = (stored.timestamp_ns / 1_000_000) as i64;
-            // It is the only one.
+            // This is the only record, so there is nothing to break out of.
             let _ = show(Scanned {
                 seq: stored.first_seq,
                 timestamp_ms,

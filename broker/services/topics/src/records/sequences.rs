@@ -1,7 +1,8 @@
-//! The order of what producers number, on one connection.
+//! Keeps the batches of idempotent producers in order on one connection.
 //!
-//! They have several batches under way, and send again what failed. What comes behind a failed batch fails as well, until that one comes
-//! again: so nothing overtakes it. One that does not come within a few seconds was taken by another node, or given up.
+//! A producer has several batches in flight and retries failed ones. After a failure, later batches fail too until the failed
+//! one is retried, so that none overtakes it. If no retry arrives within a few seconds, it went to another node or was
+//! abandoned.
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -16,34 +17,33 @@ use wire_kafka::ErrorCode;
 use crate::error::code;
 use crate::records::validate::Refusal;
 
-/// Partitions that producers of one connection write to.
+/// Maximum (producer, partition) pairs tracked per connection.
 const MAX_LINES: usize = 10_000;
 
-/// How long a batch that failed is waited for. Producers try again within a second.
+/// How long to wait for a failed batch to be retried. Producers retry within a second.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// A producer, and a partition that it writes to.
+/// A producer ID, and a hash of the topic and partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Place(i64, u64);
 
 #[derive(Clone, Default)]
 pub struct Sequences(Arc<Mutex<HashMap<Place, Line>>>);
 
-/// What a producer sends to a partition.
+/// The ordering state of one producer on one partition.
 #[derive(Default)]
 struct Line {
-    /// `None`: nothing was taken yet.
+    /// `None` until a batch is submitted.
     chain: Option<Chain>,
-    /// Batches of the chain without an outcome.
+    /// Batches in the chain that have no outcome yet.
     under_way: usize,
-    /// The first number of the batch that has to come next, and until when it is waited for.
+    /// The base sequence of the batch that must be retried next, and the deadline for that.
     failed: Option<(i32, Instant)>,
 }
 
-/// A batch that was handed over.
+/// A submitted batch of an idempotent producer.
 pub(crate) struct Numbered {
     place: Place,
-    /// Its first number.
     first: i32,
     chain: Chain,
 }
@@ -60,12 +60,12 @@ impl Numbered {
     }
 }
 
-/// Numbers have 31 bits, and begin anew after the highest one.
+/// Whether `number` comes after `other`. Sequences have 31 bits and wrap around.
 fn is_behind(number: i32, other: i32) -> bool {
     number.wrapping_sub(other) << 1 > 0
 }
 
-/// Producers send again what was refused for that.
+/// Whether producers retry a batch after this error.
 fn comes_again(error: ErrorCode) -> bool {
     [
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -78,7 +78,7 @@ fn comes_again(error: ErrorCode) -> bool {
 }
 
 impl Line {
-    /// Something has failed, and the first of that is to come again first.
+    /// Records a failed batch. The earliest failed one must be retried first.
     fn fail(&mut self, first: i32) {
         let until = self
             .failed
@@ -88,7 +88,7 @@ impl Line {
         }
     }
 
-    /// A batch comes too early: one before it failed.
+    /// Whether an earlier batch has failed and is still awaited.
     fn is_too_early(&self, first: i32) -> bool {
         let failed = self.failed.filter(|(_, until)| Instant::now() < *until);
         failed.is_some_and(|(failed, _)| is_behind(first, failed))
@@ -96,7 +96,7 @@ impl Line {
 }
 
 impl Sequences {
-    /// The turn of a batch behind those that were sent before.
+    /// Orders a batch after the producer's earlier ones, or refuses it if one of them must be retried first.
     pub(crate) fn next(
         &self,
         streams: &Streams,
@@ -135,7 +135,7 @@ impl Sequences {
         Ok(Numbered { place, first, chain })
     }
 
-    /// A batch was not handed over.
+    /// Records a batch that was refused before it was submitted.
     pub(crate) fn refused(&self, (place, first): (Place, i32), error: ErrorCode) {
         let mut lines = self.lock();
         if comes_again(error) && (lines.len() < MAX_LINES || lines.contains_key(&place)) {
@@ -143,11 +143,11 @@ impl Sequences {
         }
     }
 
-    /// What became of a batch.
+    /// Records the outcome of a submitted batch.
     pub(crate) fn note(&self, of: &Numbered, error: Option<&Error>) {
         let mut lines = self.lock();
         let line = lines.get_mut(&of.place);
-        // Who sends what failed again begins another chain.
+        // A retry starts a new chain, so ignore outcomes from the old one.
         let is_current = |line: &&mut Line| line.chain.as_ref().is_some_and(|chain| chain.is(&of.chain));
         if let Some(line) = line.filter(is_current) {
             line.under_way -= 1;
@@ -173,13 +173,13 @@ mod tests {
         let is_too_early = |first| numbers.lock().entry(place).or_default().is_too_early(first);
         numbers.refused((place, 10), ErrorCode::MESSAGE_TOO_LARGE);
         assert!(!is_too_early(12));
-        // The first one counts, in whatever order they are told of.
+        // The earliest failure applies, regardless of reporting order.
         for first in [12, 10, 14] {
             numbers.refused((place, first), ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         assert!(is_too_early(12) && is_too_early(11) && !is_too_early(10));
         assert!(!numbers.lock().contains_key(&Place::of(7, "t", 1)));
-        // Numbers begin anew after the highest one.
+        // Sequences wrap around.
         assert!(is_behind(0, i32::MAX) && !is_behind(i32::MAX, 0));
     }
 }

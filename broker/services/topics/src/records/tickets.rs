@@ -1,4 +1,4 @@
-//! Who waits for what becomes of records.
+//! Matches publish outcomes to the appends that wait for them.
 
 use foldhash::HashMap;
 use mainstem_streams::{Error, Published, Stored};
@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 type Outcome = Result<Stored, Error>;
 
-/// Those who wait, by the numbers that their records went out with.
+/// Waiting appends, by ticket number.
 #[derive(Default)]
 pub(crate) struct Tickets(Mutex<Waiting>);
 
@@ -18,7 +18,7 @@ struct Waiting {
 }
 
 impl Tickets {
-    /// A number for a record, and where its outcome comes.
+    /// Returns a new ticket and the receiver for its outcome.
     pub(crate) fn new_one(&self) -> ([u8; 8], oneshot::Receiver<Outcome>) {
         let (tell, outcome) = oneshot::channel();
         let mut waiting = self.0.lock();
@@ -28,14 +28,14 @@ impl Tickets {
         (number.to_le_bytes(), outcome)
     }
 
-    /// Each number comes back once.
+    /// Delivers outcomes to their waiters. Each ticket gets exactly one.
     pub(crate) fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         let mut waiting = self.0.lock();
         for published in outcomes {
             let number = published.ticket.try_into().map(u64::from_le_bytes);
             let tell = number.ok().and_then(|number| waiting.all.remove(&number));
             if let Some(tell) = tell {
-                // A client that is gone wants no answer.
+                // The client may have disconnected.
                 let _ = tell.send(published.result);
             }
         }

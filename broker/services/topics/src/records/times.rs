@@ -1,4 +1,4 @@
-//! Finding records by the times that their producers gave them, which may be in any order.
+//! Finds records by producer timestamp. Timestamps may be in any order.
 
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
@@ -7,25 +7,25 @@ use mainstem_streams::{Error, Period, StreamRef, Streams};
 
 use crate::records::scan::Scan;
 
-/// The sequence of a record, and its time.
+/// A record's sequence and timestamp.
 pub(crate) type Hit = (u64, i64);
 
 pub(crate) struct Times<'a> {
     streams: &'a Streams,
     stream: &'a StreamRef,
-    /// Each with its last sequence.
+    /// Each period with its last sequence.
     periods: Vec<(Period, u64)>,
 }
 
 impl<'a> Times<'a> {
-    /// Of the records up to `last_seq`. `is_own`: only producers write to the stream.
+    /// Searches the records up to `last_seq`. `is_own`: only Kafka producers write to the stream.
     pub(crate) fn new(
         streams: &'a Streams,
         stream: &'a StreamRef,
         is_own: bool,
         last_seq: u64,
     ) -> Result<Self, Error> {
-        // Of what nobody has noted it is taken that it was made before it was stored.
+        // Records outside any recorded period are assumed to have been created before they were stored.
         let unnoted = Period {
             first_seq: 0,
             made_ms: i64::MAX,
@@ -53,7 +53,7 @@ impl<'a> Times<'a> {
         })
     }
 
-    /// The first record of this time or a later one.
+    /// The first record at or after `timestamp_ms`.
     pub(crate) async fn first_since(&self, timestamp_ms: i64) -> Result<Option<Hit>, Error> {
         for period in &self.periods {
             if let Some(hit) = self.first_in(period, timestamp_ms).await? {
@@ -63,7 +63,7 @@ impl<'a> Times<'a> {
         Ok(None)
     }
 
-    /// The first record of the highest time.
+    /// The first record with the highest timestamp.
     pub(crate) async fn newest(mut self) -> Result<Option<Hit>, Error> {
         self.periods.sort_by_key(|(period, _)| Reverse(period.made_ms));
         let mut best = None;
@@ -76,7 +76,7 @@ impl<'a> Times<'a> {
                 best = best.max(Some((timestamp_ms, Reverse(seq))));
                 continue;
             }
-            // Its newest one is not known, or not there any more.
+            // The period's newest record is unknown or deleted, so scan for it.
             let mut scan = self.scan(period, since_ms).await?;
             while scan
                 .next(since_ms, |record| {
@@ -107,7 +107,7 @@ impl<'a> Times<'a> {
         Ok(hit)
     }
 
-    /// The part of a period in which records of this time or a later one can be.
+    /// Scans the part of a period that can contain records at or after `since_ms`.
     async fn scan(&self, (period, last_seq): &(Period, u64), since_ms: i64) -> Result<Scan<'a>, Error> {
         let stored_ns = (since_ms.saturating_sub(period.ahead_ms).max(0) as u64).saturating_mul(1_000_000);
         let from = self

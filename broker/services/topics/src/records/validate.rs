@@ -1,4 +1,4 @@
-//! What a batch has to be for a topic to take it, and what of it is stored.
+//! Validates produced batches, and rewrites them if they cannot be stored as they are.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -13,22 +13,22 @@ use crate::scope::Scope;
 use crate::settings::{self, Compaction};
 use crate::topic::Topic;
 
-/// Records of a batch: who reads them one by one begins with the first one each time.
+/// Maximum records per batch, because readers of single records decode a batch from its start each time.
 const MAX_RECORDS: i32 = 1 << 17;
 
-/// Records of a batch that an answer names.
+/// Maximum invalid records listed in a response.
 pub(crate) const MAX_BLAMED: usize = 1024;
 
-/// What streams count for a batch besides its bytes, at least.
+/// Lower bound on a stream's accounted overhead per batch.
 const OVERHEAD_BYTES: usize = 30;
-/// What an async task may compress at once.
+/// Maximum bytes that an async task may compress inline.
 const INLINE_COMPRESSED_BYTES: usize = 64 << 10;
 
-/// Why records are not stored.
+/// The reason why a batch was not stored.
 pub struct Refusal {
     pub error: ErrorCode,
     pub why: String,
-    /// The places of those that are to blame, where the others are not.
+    /// Indexes of the invalid records, if only some are at fault.
     pub records: Vec<i32>,
 }
 
@@ -70,13 +70,13 @@ impl From<InvalidRecords> for Refusal {
     }
 }
 
-/// A batch that may be stored.
+/// A validated batch.
 pub(crate) struct Taken<'a> {
-    /// As it came.
+    /// The batch as it was received.
     pub(crate) batch: Batch<'a>,
-    /// Mostly the same.
+    /// The bytes to store, usually unchanged.
     pub(crate) data: Cow<'a, [u8]>,
-    /// The time that all of its records were given.
+    /// The log append time, if the topic uses it instead of producer timestamps.
     pub(crate) appended_ms: Option<i64>,
     pub(crate) max_timestamp_ms: i64,
 }
@@ -173,7 +173,7 @@ struct Rules {
 
 struct Findings {
     refusal: Option<Refusal>,
-    /// Some producers leave it out of the header.
+    /// Computed from the records, because some producers omit it from the header.
     max_timestamp_ms: i64,
     /// The records' offsets are not consecutive.
     is_misnumbered: bool,
@@ -248,7 +248,7 @@ fn payload_bytes(record: &Record<'_>) -> usize {
         .sum()
 }
 
-/// The same records with consecutive offsets, in the given codec and level.
+/// Re-encodes the records with consecutive offsets, in the given codec and level.
 async fn rewrite(
     scope: &Scope<'_>,
     batch: &Batch<'_>,

@@ -1,4 +1,4 @@
-//! `mainstem.from`: choosing the key and the partition of a message.
+//! `mainstem.from`: chooses the key and the partition of a captured message.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};

@@ -1,4 +1,4 @@
-//! Reading a partition's next committed records as messages.
+//! Reads a partition's next committed records as messages to forward.
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) struct Chunk {
     pub(super) skipped: Vec<(u64, Skip, u64)>,
     /// Every sequence up to this one is a message, skipped, or has no record.
     pub(super) last_seq: u64,
-    /// When the latest record was stored; 0 without records.
+    /// The storage time of the latest record; 0 without records.
     pub(super) stored_ns: u64,
     bytes: usize,
 }
@@ -108,7 +108,8 @@ impl Chunk {
         Ok(chunk)
     }
 
-    /// Ends before the last of `seqs` only if it is full. Fails only to ask for a higher `limit`.
+    /// Converts the records in `seqs`, stopping early only if the chunk is full. Fails only if it needs a higher decompression
+    /// `limit`.
     fn of_batch(
         outbound: &Outbound,
         stored: &Fetched,

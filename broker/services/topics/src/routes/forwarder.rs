@@ -76,7 +76,7 @@ struct Partition {
     position: watch::Sender<Option<Position>>,
 }
 
-/// What one attempt leaves to the next.
+/// State carried from one forwarding attempt to the next.
 #[derive(Default)]
 struct State {
     /// Counts the partition as stalled.

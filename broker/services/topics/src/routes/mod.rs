@@ -33,10 +33,11 @@ use self::stats::{Skip, Stats};
 use crate::schemas::SchemaSource;
 use crate::topic::{self, Topic};
 
-/// Chunks in flight on a node, which bounds memory, and of one topic, so that its stalled destination leaves room for others.
+/// Maximum chunks in flight per node, which bounds memory, and per topic, so that one stalled destination does not block the
+/// others.
 const NODE_CHUNKS: usize = 64;
 const TOPIC_CHUNKS: usize = 16;
-/// Position requests in flight on a node. The coordinator serves those of one topic in turn.
+/// Maximum position requests in flight per node. The coordinator serializes those of one topic.
 const POSITION_REQUESTS: usize = 16;
 
 /// A node's routed topics. It is created before the stream service starts, to learn of the existing ones.
@@ -67,7 +68,7 @@ struct Entry {
 
 struct Outbound {
     template: Pattern,
-    /// The topic's ID, if it also captures or has sources: its records are marked with it, in case they return.
+    /// The topic's ID, if it also captures or has sources. Forwarded records are marked with it to detect loops.
     via: Option<u64>,
     owner: Principal,
     chunks: Semaphore,
@@ -172,7 +173,7 @@ impl TopicRoutes {
                 self.router.routes(account).unset(&route_key(&name));
                 entries.remove(&name);
             }
-            // Another partition, which may need a forwarder.
+            // A different partition changed, which may need a forwarder.
             (None, Some(_)) => return self.changes.send_replace(()),
         }
         // The change may have closed or broken a cycle. Nodes learn of topics in any order, so each suspends all of a cycle's topics.
@@ -229,7 +230,7 @@ impl TopicRoutes {
         }
     }
 
-    /// Puts a topic's settings in force on this node, or suspends them.
+    /// Activates or suspends a topic's routing settings on this node.
     fn apply(&self, account: &str, entry: &mut Entry, relays: &[Arc<Route>]) {
         let (route, was_suspended) = (&entry.route, std::mem::take(&mut entry.suspended));
         let topic = &route.topic.name;
@@ -278,7 +279,7 @@ impl TopicRoutes {
         setting: &str,
         relays: &[Arc<Route>],
     ) -> Result<Principal, &'static str> {
-        // Concurrent changes, and changes through the JetStream API, get past the validation.
+        // Concurrent changes, and changes through the JetStream API, bypass validation.
         if rules::patterns(&route.topic.config, setting).is_empty() {
             return Err("its value is invalid");
         }

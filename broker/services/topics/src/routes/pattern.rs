@@ -8,7 +8,7 @@ use super::stats::Skip;
 
 const KEY: &str = "{key}";
 const MAX_PATTERN_BYTES: usize = 1024;
-/// After escaping.
+/// Maximum key length after escaping.
 const MAX_KEY_BYTES: usize = 1024;
 
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl Pattern {
         }
     }
 
-    /// A pattern that yields subjects.
+    /// Parses a template for output subjects, which allows no wildcards.
     pub(crate) fn parse_template(text: &str) -> Result<Self, &'static str> {
         match Self::parse(text)? {
             _ if !subject::is_literal(text.as_bytes()) || text.contains(',') => {

@@ -45,7 +45,7 @@ pub(super) async fn exchange(
     Ok(response.position)
 }
 
-/// The coordinator's side.
+/// Handles a position request on the coordinator.
 pub(crate) async fn serve(
     store: Arc<Topics>,
     PositionRequest { stream, position }: PositionRequest,
@@ -88,7 +88,8 @@ pub(crate) async fn serve(
 }
 
 impl Scope<'_> {
-    /// Moving a forwarder's position skips or repeats records. Only those who may configure the topic can, while it is not forwarded.
+    /// Moving a forwarder's position skips or repeats records, so it requires permission to configure the topic, and forwarding
+    /// must be off.
     pub fn check_forwarder_group(&self, group: &str) -> Result<(), ErrorCode> {
         let Some(name) = group.strip_prefix(GROUP_PREFIX) else {
             return Ok(());

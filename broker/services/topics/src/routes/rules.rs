@@ -21,7 +21,7 @@ pub(crate) const PARTITIONER: &str = "mainstem.partitioner";
 pub(crate) const SETTINGS: [&str; 3] = [FROM, TO, PARTITIONER];
 /// Present until all partitions of a new topic exist. Capturing earlier would refuse publishers.
 pub(crate) const INCOMPLETE: &str = "mainstem.incomplete";
-/// Appended to a setting's name, the key of the user who set it.
+/// Suffix that turns a setting's name into the metadata key of the user who set it.
 const OWNER: &str = ".owner";
 const MAX_FILTERS: usize = 32;
 
@@ -72,7 +72,7 @@ pub(crate) fn take(config: &mut StreamConfig, key: &str, value: Option<&str>) ->
     Ok(())
 }
 
-/// An owner must be allowed to do by hand all that the setting does.
+/// Whether the owner has the permissions to do directly everything that the setting does.
 pub(super) fn permits(owner: &Principal, topic: &Topic, setting: &str) -> bool {
     patterns(&topic.config, setting)
         .iter()
@@ -181,7 +181,7 @@ impl Scope<'_> {
                 "routing cycle: the topic would capture its own records from {TO} of topic {last}"
             )));
         }
-        // Activating the format ends rollback, which a dry run must not do.
+        // Activating the format rules out a downgrade, which a dry run must not do.
         if !validate_only {
             let level = streams.level_4().await.map_err(refused)?;
             level.ok_or_else(|| {

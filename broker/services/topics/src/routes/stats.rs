@@ -1,4 +1,4 @@
-//! Counting and logging what routes forward and skip.
+//! Counts and logs the records that routes forward and skip.
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ const LABELS: [&str; 7] = [
     "loop",
 ];
 
-/// Why a record is left out, in the order of [`LABELS`].
+/// The reason for skipping a record, in the order of [`LABELS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Skip {
     NoKey,

@@ -15,13 +15,14 @@ use self::table::{Kind, Setting, items};
 use crate::routes::rules;
 use crate::service::Options;
 
-/// The source of a value.
+/// Kafka's `ConfigSource` codes.
 const OF_TOPIC: i8 = 1;
 const OF_BROKER: i8 = 4;
 const DEFAULT: i8 = 5;
 
 const PREFIX: &str = "kafka.";
-/// Key suffix of a value that was set and equals the default. Older nodes take any plain key for a different value.
+/// Key suffix for a value that was set explicitly but equals the default. Older nodes would treat a plain key as a non-default
+/// value.
 const EXPLICIT: &str = ".explicit";
 /// Key suffix of the broker's default at the topic's creation.
 const INHERITED: &str = ".inherited";
@@ -31,7 +32,7 @@ const NS_PER_MS: i64 = 1_000_000;
 const MIN_AGE_MS: i64 = 100;
 /// Caps `max.message.bytes`.
 const MAX_BATCH_BYTES: usize = 64 << 20;
-/// Records are not compacted before this age unless the topic asks for it, so consumers that keep up see all of them.
+/// Records are not compacted before this age unless the topic's settings require it, so consumers that keep up see all of them.
 const GRACE_MS: i64 = 600_000;
 
 impl Setting {
@@ -138,7 +139,7 @@ pub(crate) fn has_policy(config: &StreamConfig, policy: &str) -> bool {
     table::POLICY.get(config).0.contains(policy)
 }
 
-/// Records get the time at which they are stored.
+/// Whether records get the log append time as their timestamp.
 pub(crate) fn has_append_time(config: &StreamConfig) -> bool {
     table::TIME.get(config).0 == "LogAppendTime"
 }
@@ -177,7 +178,7 @@ pub fn max_batch_bytes(config: &StreamConfig, default: usize) -> usize {
     }
 }
 
-/// How the schema IDs of keys and of values are validated; `None` if neither are.
+/// The subject name strategies for validating keys and values; `None` if neither is validated.
 pub(crate) fn schema_strategies(config: &StreamConfig) -> Option<[Option<Strategy>; 2]> {
     let settings = [
         (table::KEY_VALIDATION, table::KEY_STRATEGY),
@@ -193,7 +194,7 @@ pub(crate) fn schema_strategies(config: &StreamConfig) -> Option<[Option<Strateg
     (strategies != [None; 2]).then_some(strategies)
 }
 
-/// When a topic is compacted.
+/// A topic's compaction settings.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Compaction {
     pub(crate) min_lag_ms: i64,
@@ -203,7 +204,7 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    /// `None`: it is not.
+    /// Returns `None` if the topic is not compacted.
     pub(crate) fn of(config: &StreamConfig) -> Option<Self> {
         if !has_policy(config, "compact") || config.sealed || config.deny_delete {
             return None;
@@ -222,7 +223,7 @@ impl Compaction {
     }
 }
 
-/// A list setting after appending or subtracting `values`; `None`: it is not a list.
+/// The value of a list setting after appending or subtracting `values`; `None` if the setting is not a list.
 pub fn listed(config: &StreamConfig, name: &str, values: &str, adds: bool) -> Option<String> {
     let setting =
         table::all().find(|setting| setting.name == name && matches!(setting.kind, Kind::List(_)))?;
@@ -231,7 +232,7 @@ pub fn listed(config: &StreamConfig, name: &str, values: &str, adds: bool) -> Op
     Some(Vec::from_iter(all.filter(|item| skipped.insert(*item))).join(","))
 }
 
-/// The replicas that store each record before it is acknowledged.
+/// The number of replicas that store each record before it is acknowledged.
 fn majority(config: &StreamConfig) -> i32 {
     config.num_replicas.max(1) / 2 + 1
 }
@@ -290,7 +291,7 @@ pub fn show(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedConfi
         };
         described(setting.name, value, setting.kind, source)
     };
-    // Tools send back what they are shown, possibly to a broker that does not know these.
+    // Show these only if set, because tools send back what they are shown, possibly to a broker that does not know them.
     let optional = table::OPTIONAL
         .iter()
         .filter(|setting| setting.get(&config).1 == OF_TOPIC);
@@ -310,7 +311,7 @@ pub fn show(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedConfi
         .collect()
 }
 
-/// A setting of the broker's own, which its configuration file has.
+/// Describes a read-only broker setting from the configuration file.
 pub fn of_broker(name: &str, value: impl ToString) -> DescribedConfig {
     DescribedConfig {
         is_read_only: true,

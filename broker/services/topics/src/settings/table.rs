@@ -16,7 +16,7 @@ pub(super) enum Kind {
     /// The minimum.
     Long(i64),
     Ratio,
-    /// With the test for an item.
+    /// Holds the predicate that validates each item.
     List(fn(&str) -> bool),
 }
 
@@ -148,7 +148,7 @@ impl Kind {
         }
     }
 
-    /// A valid value as Kafka shows it.
+    /// Validates a value and returns it in Kafka's canonical form.
     pub(super) fn normalize(self, value: &str) -> Option<String> {
         let value = value.trim();
         let number = |min: i64, max: i64| {

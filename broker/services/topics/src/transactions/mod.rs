@@ -1,9 +1,10 @@
-//! Transactions. The node that coordinates an account's groups coordinates these too, and keeps each transactional id as the last
-//! message of a subject of one token in the same stream.
+//! Transactions. An account's group coordinator also coordinates its transactions, and stores each transactional ID as the last
+//! message of a single-token subject in the offsets stream.
 //!
-//! What is to be done is stored first, and done then: partitions are added, and told that it begins; its end is decided, and told to
-//! partitions and groups. All of that may be said again, so whoever leads next goes on from what is stored. A partition takes records
-//! of a transaction only between the two markers, so none is ever open there that the coordinator does not know.
+//! Each step is stored before it is executed: partitions are added and then get a begin marker, and the outcome is decided and
+//! then sent to partitions and groups. Every step is idempotent, so the next leader resumes from the stored state. A partition
+//! accepts a transaction's records only between its two markers, so it never has an open transaction that the coordinator does
+//! not know.
 
 pub(crate) mod operate;
 mod record;
@@ -25,18 +26,18 @@ use crate::error::of_coordinator;
 use crate::groups::offsets::{self, Partition};
 use crate::service::Topics;
 
-/// Transactional ids of an account.
+/// Maximum transactional IDs per account.
 const MAX_IDS: usize = 100_000;
-/// One that is not used for so long is forgotten, as with Kafka.
+/// A transactional ID expires after being unused for this long, as in Kafka.
 const IDLE_MS: i64 = 7 * 24 * 3600 * 1000;
-/// Transactions that are looked after at once.
+/// Transactions maintained concurrently.
 const AT_ONCE: usize = 64;
 
 /// The accounts whose transactions this node coordinates.
 #[derive(Default)]
 pub(crate) struct Coordinator(Mutex<HashMap<String, Arc<Book>>>);
 
-/// The transactional ids of an account, during one lead.
+/// An account's transactional IDs, valid for one leadership term.
 pub(crate) struct Book {
     stream: StreamRef,
     lead: Lead,
@@ -46,7 +47,7 @@ pub(crate) struct Book {
 
 #[derive(Default)]
 struct Slot {
-    /// One request at a time.
+    /// Serializes the requests for this ID.
     turn: Arc<tokio::sync::Mutex<()>>,
     known: Mutex<Known>,
 }
@@ -54,17 +55,19 @@ struct Slot {
 #[derive(Clone, Default)]
 struct Known {
     transaction: Arc<Transaction>,
-    /// Of the message that was stored last; 0: none was.
+    /// The sequence of the last stored row; 0 if there is none.
     seq: u64,
-    /// Something later may be stored.
+    /// A write had an unknown outcome, so the stored state may be newer.
     is_doubtful: bool,
-    /// That the transaction is complete is not stored: mostly the next one says so.
+    /// The transaction's completion is not stored yet. Usually the next transaction's row records it.
     is_ahead: bool,
 }
 
 impl Topics {
+    /// Returns an account's transaction table, loading it once per leadership term.
+    ///
     /// # Errors
-    /// This node does not coordinate the account, or not yet.
+    /// This node is not the account's coordinator, or the table cannot be loaded yet.
     pub(crate) async fn book(&self, account: &str) -> Result<Arc<Book>, ErrorCode> {
         let book = {
             let mut books = self.transactions.0.lock();
@@ -90,7 +93,7 @@ impl Topics {
         Ok(book)
     }
 
-    /// Aborts what takes too long, completes what is decided, and forgets what nobody uses.
+    /// Aborts timed-out transactions, completes decided ones, and expires unused IDs.
     pub(crate) async fn tend_transactions(&self) {
         let (now_ms, mut due) = (self.now_ms(), Vec::new());
         for account in self.streams.accounts() {
@@ -110,7 +113,7 @@ impl Topics {
 }
 
 impl Coordinator {
-    /// When each of the open transactions began.
+    /// The start time of each open transaction.
     pub(crate) fn open(&self) -> Vec<i64> {
         let books: Vec<_> = self.0.lock().values().cloned().collect();
         let open = books
@@ -121,7 +124,7 @@ impl Coordinator {
 }
 
 impl Book {
-    /// Reads what is stored of the ids that match.
+    /// Loads the stored state of the IDs that match `filter`.
     async fn load(&self, store: &Topics, filter: &str) -> Result<(), ErrorCode> {
         let mut rows = offsets::TABLE
             .of(&store.streams, self.stream.account())
@@ -173,7 +176,7 @@ impl Book {
         due.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Partitions for which a transaction may yet commit an offset of the group.
+    /// Partitions for which a transaction may still commit an offset of the group.
     pub(crate) fn pending(&self, group: &str) -> std::collections::BTreeSet<Partition> {
         let open = self.select(|known| {
             known.transaction.state != State::PrepareAbort && known.transaction.offsets.contains_key(group)

@@ -1,4 +1,4 @@
-//! Transactions and producers as operators see them, and how they end one whose coordinator has lost it.
+//! Admin requests for transactions and producers: list, describe, and abort a hanging transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::records::convert::offset_of;
 use crate::scope::Scope;
 use crate::topic;
 
-/// Producers of one answer.
+/// Maximum producers per response.
 const MOST_PRODUCERS: usize = 10_000;
 
 impl Scope<'_> {
-    /// Each node tells of those that it coordinates.
+    /// Each node lists only the transactions that it coordinates.
     pub async fn list_transactions(&self, request: ListTransactionsRequest) -> ListTransactionsResponse {
         let now_ms = self.store.now_ms();
         let (wanted_states, wanted_ids) = (
@@ -182,7 +182,7 @@ impl Scope<'_> {
         WriteTxnMarkersResponse { markers }
     }
 
-    /// Who may remove the records of a partition may abort a transaction there. Only its coordinator commits one.
+    /// Aborts a transaction on one partition, which requires permission to purge it. Only the coordinator can commit.
     async fn abort(&self, marker: &TxnMarker, topic: &str, partition: i32) -> Result<(), ErrorCode> {
         let streams = &self.store.streams;
         let (stream, _) = self.led(self.topic(topic).as_ref(), partition)?;

@@ -1,4 +1,4 @@
-//! What is known of a transactional id, and how requests change it. No IO, and no clock.
+//! Sans-I/O state machine of a transactional ID. The caller supplies the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::calls::text;
 use crate::groups::offsets::{Committed, Partition};
 
 const VERSION: u8 = 1;
-/// The last epoch only shuts out the one before it: the producer goes on under another id.
+/// The last epoch only fences the previous one; the producer continues with a new ID.
 const LAST_EPOCH: u16 = i16::MAX as u16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(crate) enum State {
     #[default]
     Empty = 0,
     Ongoing = 1,
-    /// It is decided, and not all partitions and groups know.
+    /// The outcome is decided, but not yet applied to all partitions and groups.
     PrepareCommit = 2,
     PrepareAbort = 3,
     CompleteCommit = 4,
@@ -36,7 +36,7 @@ impl State {
         Self::CompleteAbort,
     ];
 
-    /// As Kafka calls it.
+    /// Kafka's name for the state.
     pub(crate) fn name(self) -> String {
         format!("{self:?}")
     }
@@ -54,20 +54,20 @@ impl State {
 pub(crate) struct Transaction {
     pub(crate) state: State,
     pub(crate) producer: Writer,
-    /// What the same producer was before: it may not have heard of the change.
+    /// The producer's ID and epoch before the last bump, in case it missed the response.
     previous: Option<Writer>,
-    /// Whose markers the last transaction has, and its number.
+    /// The producer and the transaction number that the latest transaction's markers carry.
     marking: Writer,
     number: u64,
     pub(crate) timeout_ms: i32,
-    /// When the last transaction or the producer began, milliseconds since the Unix epoch.
+    /// Start of the latest transaction, or of the producer's initialization, in milliseconds since the Unix epoch.
     pub(crate) begun_ms: i64,
     pub(crate) streams: BTreeSet<StreamId>,
-    /// What groups will have committed with it.
+    /// The offsets to commit with the transaction, by group.
     pub(crate) offsets: BTreeMap<String, BTreeMap<Partition, Committed>>,
 }
 
-/// Ids are so many that none comes twice.
+/// Generates a random 63-bit producer ID, which makes collisions negligible.
 pub(crate) fn new_producer() -> Writer {
     Writer {
         id: rand::random_range(1..1 << 63),
@@ -76,12 +76,12 @@ pub(crate) fn new_producer() -> Writer {
 }
 
 impl Transaction {
-    /// A producer has begun under this id.
+    /// Whether a producer has initialized this ID.
     pub(crate) fn is_known(&self) -> bool {
         self.producer.id != 0
     }
 
-    /// A producer begins, and shuts out who was there. `was`: it is the same one, and begins again.
+    /// Handles `InitProducerId`, fencing the previous producer. `current` is set if an existing producer reinitializes.
     pub(crate) fn init(
         &mut self,
         was: Option<Writer>,
@@ -114,7 +114,7 @@ impl Transaction {
         }
     }
 
-    /// Begins a transaction, unless one goes on.
+    /// Begins a transaction, unless one is ongoing.
     pub(crate) fn open(&mut self, producer: Writer, now_ms: i64) -> Result<(), ErrorCode> {
         self.check(producer)?;
         if self.state != State::Ongoing {
@@ -125,7 +125,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Decides. `is_last`: each transaction has an epoch of its own, as from KIP-890 on.
+    /// Decides to commit or abort. With `bumps_epoch`, each transaction has its own epoch (KIP-890).
     pub(crate) fn end(&mut self, producer: Writer, commits: bool, is_last: bool) -> Result<(), ErrorCode> {
         let (decided, complete) = match commits {
             true => (State::PrepareCommit, State::CompleteCommit),
@@ -140,7 +140,7 @@ impl Transaction {
             return Ok(());
         }
         self.check(producer)?;
-        // Who adds partitions by producing does not know whether anything has begun.
+        // Under KIP-890 a producer adds partitions by producing, so it may abort without knowing whether a transaction began.
         if self.state != State::Ongoing && (commits || !is_last) {
             return Err(ErrorCode::INVALID_TXN_STATE);
         }
@@ -155,13 +155,13 @@ impl Transaction {
         self.state == State::Ongoing && now_ms - self.begun_ms > self.timeout_ms.into()
     }
 
-    /// It has taken too long.
+    /// Aborts a transaction that timed out, and fences its producer.
     pub(crate) fn give_up(&mut self) {
         self.state = State::PrepareAbort;
         self.next_epoch();
     }
 
-    /// All partitions and groups know what was decided.
+    /// Completes the transaction once all partitions and groups have applied the outcome.
     pub(crate) fn complete(&mut self) {
         self.state = if self.state == State::PrepareCommit {
             State::CompleteCommit
@@ -172,7 +172,7 @@ impl Transaction {
         self.offsets.clear();
     }
 
-    /// What its partitions are to be told now.
+    /// The marker to write to the partitions in the current state.
     pub(crate) fn marker(&self) -> Marker {
         let kind = match self.state {
             State::Ongoing => MarkerKind::Begin,

@@ -1,4 +1,4 @@
-//! What producers ask of their coordinator.
+//! Producers' requests to the transaction coordinator.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -29,7 +29,7 @@ pub(crate) fn writer(id: i64, epoch: i16) -> Writer {
     }
 }
 
-/// Partitions that a transaction is about to write to.
+/// A request to add partitions to a transaction.
 pub(crate) struct Enlistment {
     pub(crate) account: String,
     pub(crate) id: String,
@@ -38,7 +38,7 @@ pub(crate) struct Enlistment {
 }
 
 impl Enlistment {
-    /// Has them added, whichever node coordinates.
+    /// Sends the request to the coordinator, or executes it if that is this node.
     pub(crate) async fn give(&self, store: &Topics) -> Result<(), ErrorCode> {
         let Some(Place::There(node)) = store.streams.place(&self.account, offsets::STREAM) else {
             return self.carry_out(store).await;
@@ -108,7 +108,7 @@ impl Scope<'_> {
         Ok(known.await?.producer)
     }
 
-    /// All partitions are added, or none.
+    /// Adds either all of the partitions or none.
     pub async fn add_partitions(&self, request: AddPartitionsToTxnRequest) -> AddPartitionsToTxnResponse {
         let mut enlistment = self.enlistment(
             request.transactional_id,
@@ -151,7 +151,7 @@ impl Scope<'_> {
         }
     }
 
-    /// Offsets stand with their transaction, so this only begins one.
+    /// Offsets are stored in the transaction's own row, so this only has to begin the transaction.
     pub async fn add_offsets(&self, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
         let nothing = self.enlistment(
             request.transactional_id,
@@ -188,7 +188,8 @@ impl Scope<'_> {
         let noted = async {
             let turn = Turn::take(self.store, self.account(), &request.transactional_id).await?;
             let entry = self.entry(&request.group).await?;
-            // Who gets these partitions next asks for their offsets before this member is found to have them, or after they are noted.
+            // Hold the offsets lock, so that the partitions' next owner fetches its offsets either before this member is
+            // validated or after they are recorded as pending.
             let _offsets = entry.offsets.lock().await;
             let noted = turn.change(|transaction| {
                 transaction.check(producer)?;
@@ -209,7 +210,7 @@ impl Scope<'_> {
         };
         let error = match noted.await.err().unwrap_or_default() {
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
-            // Clients do not expect that of who coordinates a group.
+            // Clients do not expect this code from a group coordinator.
             ErrorCode::CONCURRENT_TRANSACTIONS => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             error => error,
         };

@@ -1,4 +1,5 @@
-//! One request's turn with a transactional id. It may be dropped at any point: the next one goes on from there.
+//! Exclusive access to a transactional ID for one request. The request may be cancelled at any point, and the next one resumes
+//! from there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,9 +20,9 @@ use crate::groups::offsets;
 use crate::service::{Topics, count};
 
 const MAX_ID_BYTES: usize = 1024;
-/// What is stored of one transaction: its partitions, and the offsets that it commits.
+/// Maximum stored size of one transaction, with its partitions and offsets.
 const MAX_RECORD_BYTES: usize = 1 << 20;
-/// How long a request waits for partitions to take a marker.
+/// How long a request waits for partitions to store a marker.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) struct Turn<'a> {
@@ -34,7 +35,7 @@ pub(super) struct Turn<'a> {
 }
 
 impl<'a> Turn<'a> {
-    /// Waits for the turn, and completes what was decided before.
+    /// Locks the ID, and completes any transaction that was already decided.
     pub(super) async fn take(store: &'a Topics, account: &str, id: &'a str) -> Result<Self, ErrorCode> {
         if id.is_empty() || id.len() > MAX_ID_BYTES || id.contains('\0') {
             return Err(ErrorCode::INVALID_REQUEST);
@@ -57,7 +58,7 @@ impl<'a> Turn<'a> {
             store.streams.settle(account, offsets::STREAM).await;
             turn.book.load(store, &offsets::token(id)).await?;
             if turn.known().is_doubtful {
-                // Nothing is stored.
+                // The reload found no row, so nothing is stored.
                 *turn.slot.known.lock() = Known::default();
             }
         }
@@ -69,7 +70,7 @@ impl<'a> Turn<'a> {
         self.slot.known.lock().clone()
     }
 
-    /// Changes what is known and stores it. What it decides is carried out, now or later.
+    /// Applies `change` and stores the result. If that decides the transaction, tries to complete it.
     pub(super) async fn change(
         &self,
         change: impl FnOnce(&mut Transaction) -> Result<(), ErrorCode>,
@@ -77,7 +78,7 @@ impl<'a> Turn<'a> {
         let before = self.known().transaction;
         let mut changed = Transaction::clone(&before);
         if let Err(error) = change(&mut changed) {
-            // Producers give up at these, and another node may know better by now.
+            // These errors are fatal to producers, so first confirm that this node is still the coordinator.
             self.store
                 .confirm_lead(self.book.stream.account(), self.book.lead)
                 .await?;
@@ -85,7 +86,7 @@ impl<'a> Turn<'a> {
         }
         if changed != *before {
             self.save(Arc::new(changed)).await?;
-            // It is decided, whenever all have heard of it.
+            // The decision is durable, so completion can be retried later.
             let _ = self.complete().await;
         }
         Ok(self.known().transaction)
@@ -105,7 +106,7 @@ impl<'a> Turn<'a> {
         let seq = stored
             .await
             .map_err(|error| match of_coordinator(&error) {
-                // Producers know nothing of a disk or an account that is full, and wait until there is room.
+                // Producers have no code for a full disk or account, so return one that makes them retry.
                 ErrorCode::NOT_COORDINATOR => ErrorCode::NOT_COORDINATOR,
                 _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             })?
@@ -118,7 +119,7 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// Tells partitions that the transaction has begun, or how it ends.
+    /// Writes the transaction's current marker (begin, commit or abort) to the partitions.
     pub(super) async fn mark(&self, partitions: &BTreeSet<StreamId>) -> Result<(), ErrorCode> {
         let marker = self.known().transaction.marker();
         let marks: Vec<_> = partitions
@@ -129,7 +130,7 @@ impl<'a> Turn<'a> {
         let marked = marked.map_err(|_| ErrorCode::CONCURRENT_TRANSACTIONS)?;
         marked.into_iter().try_for_each(|marked| match marked {
             Ok(()) => Ok(()),
-            // It went with its partition.
+            // The partition was deleted, along with the transaction's records.
             Err(Error::StreamNotFound) if marker.kind != MarkerKind::Begin => Ok(()),
             Err(_) => Err(ErrorCode::CONCURRENT_TRANSACTIONS),
         })
@@ -169,7 +170,7 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// What nobody asks for.
+    /// Background work: aborts a timed-out transaction, expires an unused ID, or stores a completion.
     pub(super) async fn tend(self) -> Result<(), ErrorCode> {
         let (known, now_ms, account) = (self.known(), self.store.now_ms(), self.book.stream.account());
         if known.transaction.is_overdue(now_ms) {

@@ -1,4 +1,4 @@
-//! Copies between streams that wait for each other. If all of their outboxes were full, none could drain.
+//! Deadlock avoidance for streams that republish to each other in a cycle. If all of their outboxes were full, none could drain.
 
 use mainstem_record::headers;
 
@@ -17,7 +17,7 @@ pub enum Cycle {
 }
 
 impl Cycle {
-    /// Classifies a copy, by its header block, for a destination that is in a cycle with the sender.
+    /// Classifies a copy by its header block, for a destination that is in a cycle with the sender.
     pub fn of(_: Level6, destination: &str, block: &[u8]) -> Self {
         let origin = headers::value(block, "Nats-Stream-Source")
             .and_then(|value| value.split(|byte| *byte == b' ').next());
@@ -28,7 +28,7 @@ impl Cycle {
         }
     }
 
-    /// How often a stream has republished the message with this header block.
+    /// Counts how often `stream` has republished the message with this header block.
     pub fn rounds(stream: &str, block: &[u8]) -> usize {
         headers::lines(block)
             .filter(|line| *line == (&b"Nats-Stream"[..], stream.as_bytes()))

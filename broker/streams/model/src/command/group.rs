@@ -4,11 +4,12 @@ use mainstem_record::{Reader, Writer};
 
 use super::{GROUP, InvalidCommand, Storable, StreamId, begin};
 
-/// Precedes `count` [publishes](super::Publish) to its stream, and keeps them in one entry. None is stored after a refused one.
+/// Precedes `count` [publishes](super::Publish) to its stream, and keeps them in one entry. After one is refused, the rest are
+/// not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group {
     pub count: u32,
-    /// None is stored before a refused one either.
+    /// All or nothing: if any publish is refused, none is stored.
     pub is_atomic: bool,
 }
 
@@ -29,7 +30,7 @@ impl Group {
         Ok((stream, Self { count, is_atomic }))
     }
 
-    /// `None` for any other command.
+    /// Decodes a `Group` command; `None` for any other command.
     #[inline]
     pub fn of(command: &[u8]) -> Option<(StreamId, Self)> {
         Self::decode(command.strip_prefix(&[GROUP])?).ok()

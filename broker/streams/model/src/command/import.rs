@@ -1,4 +1,4 @@
-//! A message that keeps the sequence and time that it has elsewhere. Format 5.
+//! Storing a message with the sequence and timestamp that it has at its origin. Format 5.
 
 use mainstem_record::{Reader, Record, Writer};
 

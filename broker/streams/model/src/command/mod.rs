@@ -1,6 +1,6 @@
-//! What an entry of a group's log can ask for, and what came of it.
+//! The commands in a data group's log entries, and their outcomes.
 //!
-//! A command is its kind, one byte, and a body whose form the kind says.
+//! A command is encoded as a one-byte kind followed by a kind-specific body.
 
 use mainstem_record::{EntryReader, InvalidRecord, Reader, Record, Truncated, Writer as _};
 
@@ -38,15 +38,15 @@ pub trait Storable {
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>);
 }
 
-/// A stream of a group. Never used again for another one.
+/// Identifies a stream. IDs are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
-/// A consumer of a stream. Never used again for another one of that stream.
+/// Identifies a consumer within its stream. IDs are never reused in that stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u64);
 
-/// What an entry can ask for besides [`Publish`].
+/// The commands that carry no message. See [`Decoded`] for the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     CreateStream {
@@ -61,7 +61,7 @@ pub enum Command {
     DeleteStream {
         stream: StreamId,
     },
-    /// Removes messages below `below_seq` (0: all) whose subject matches (empty: all), but for the newest `keep`.
+    /// Removes messages below `below_seq` (0: all) that match `filter` (empty: all), except the newest `keep`.
     Purge {
         stream: StreamId,
         filter: Box<str>,
@@ -72,12 +72,12 @@ pub enum Command {
         stream: StreamId,
         seq: u64,
     },
-    /// Removes messages that are older.
+    /// Removes messages older than `before_ns`.
     Expire {
         stream: StreamId,
         before_ns: u64,
     },
-    /// `start_seq` is the first sequence that the consumer may get: its policy, worked out.
+    /// `start_seq` is the first sequence that the consumer may receive, resolved from its deliver policy.
     CreateConsumer {
         stream: StreamId,
         consumer: ConsumerId,
@@ -117,18 +117,18 @@ pub enum Command {
         consumer: ConsumerId,
         row: Box<[u8]>,
     },
-    /// A step of the stream's move to another group, by the number of that move.
+    /// One step of moving the stream to another group. `number` is the move ID.
     Moving {
         stream: StreamId,
         number: u64,
         step: Step,
     },
-    /// Begins or ends a transaction. Level 2.
+    /// Begins or ends a transaction. Format 2.
     Mark {
         stream: StreamId,
         marker: Marker,
     },
-    /// Removes messages from the first to the last of each range, and keeps the note unless it is empty. Level 2.
+    /// Removes the messages in the inclusive `ranges`, and stores `note` unless it is empty. Format 2.
     Compact {
         stream: StreamId,
         ranges: Vec<(u64, u64)>,
@@ -136,24 +136,24 @@ pub enum Command {
     },
 }
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Published, with that sequence: the last of it, if it takes several.
+    /// Stored at this sequence; for a record of several messages, the sequence of the last.
     Stored { seq: u64 },
     /// Stored, and this is its counter's new total. Only the leader's proposer reports it. Format 5.
     Counted { seq: u64, total: Box<str> },
-    /// Not stored: a message with its id is there already.
+    /// Not stored, because a message with the same ID already was.
     Duplicate { seq: u64 },
-    /// It had no effect.
+    /// Rejected without any effect.
     Refused(Error),
-    /// It took effect. `removed`: messages that it removed.
+    /// Applied, and removed this many messages.
     Done { removed: u64 },
-    /// It removed so many messages, and there are more: it is to be given again.
+    /// Removed this many messages, but more remain: the command must be proposed again.
     Partly { removed: u64 },
 }
 
-/// Why bytes are not a command.
+/// Error from decoding a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidCommand {
     #[error("unknown command type {0}")]
@@ -194,7 +194,7 @@ const IMPORT: u8 = 40;
 const IMPORT_CONSUMER: u8 = 41;
 const TIMED: u8 = 70;
 
-/// A command of an entry, in place.
+/// A decoded command of any kind. Messages borrow from the log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded<'a> {
     Publish(StreamId, Publish<'a>),
@@ -237,7 +237,8 @@ impl<'a> Decoded<'a> {
     }
 }
 
-/// The message that a command of an entry stores; `None`: it stores none, or was left out.
+/// Returns the record of command `ordinal` in an entry, resolving shares. `None` if the command stores no message or was omitted
+/// from the entry.
 #[inline]
 pub fn record_in<'a>(
     entry: &EntryReader<'a>,
@@ -253,7 +254,7 @@ pub fn record_in<'a>(
     }
 }
 
-/// The message of a publish without conditions; `None`: the command is anything else.
+/// Returns the record of a publish without conditions, or `None` for any other command.
 #[inline]
 pub fn unconditional(command: &[u8]) -> Option<Record<'_>> {
     let mut reader = Reader::new(command.strip_prefix(&[PUBLISH])?);
@@ -261,7 +262,7 @@ pub fn unconditional(command: &[u8]) -> Option<Record<'_>> {
     Record::decode(reader.rest().strip_prefix(&[0])?).ok()
 }
 
-/// The message that stands in a command.
+/// Returns the record embedded in a command, if any. Does not resolve shares.
 fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCommand> {
     match command.first() {
         Some(&PUBLISH) => publish::record_of(&command[1..]).map(Some),
@@ -275,7 +276,7 @@ fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCo
     }
 }
 
-/// The stream that a command publishes to; `None`: it publishes nothing.
+/// Returns the stream that a command publishes to, or `None` if it is not a publish.
 #[inline]
 pub fn published_to(command: &[u8]) -> Option<StreamId> {
     let [
@@ -394,7 +395,7 @@ impl Command {
         }
     }
 
-    /// Reads a command that goes to the end of `bytes`.
+    /// Decodes a command that extends to the end of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidCommand> {
         let mut reader = Reader::new(bytes);
         let kind = reader.u8()?;

@@ -1,71 +1,69 @@
-//! Moving a stream from one group to another: what the two groups are told, step by step.
+//! The commands that move a stream from a source group to a target group.
 //!
-//! Each step names its move by a number that no other move of the stream has, and does nothing the second time: whoever
-//! drives a move may begin anew after a crash.
+//! Each carries a move ID that is unique for the stream, and is idempotent, because the coordinator may restart a move after a
+//! crash.
 
 use mainstem_record::{Reader, Record, Writer};
 
 use super::{ConsumerId, InvalidCommand, SourceSeq, StreamId, begin, text};
 use crate::config::StreamConfig;
 
-/// What a stream holds, to be compared when all of it has arrived.
+/// Summary of a stream's contents, against which the target verifies its copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     pub msgs: u64,
     pub bytes: u64,
     pub first_seq: u64,
     pub last_seq: u64,
-    /// When its last message came, nanoseconds since the Unix epoch.
+    /// Timestamp of the last message, in nanoseconds since the Unix epoch.
     pub last_ns: u64,
     pub num_subjects: u64,
-    /// The id of its last message.
     pub last_msg_id: Box<[u8]>,
 }
 
-/// A step of a move. All up to [`CutOver`](Step::CutOver) are for the group that takes the stream in.
+/// A step of a move. The steps up to and including [`CutOver`](Step::CutOver) go to the target group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The stream is to come. What is left of an earlier move is dropped.
+    /// Creates the target's copy of the stream, dropping any leftovers of an earlier move.
     Arrive {
         account: Box<str>,
         created_ns: u64,
-        /// Sequence of its first message.
+        /// Sequence of the stream's first message.
         first_seq: u64,
         config: StreamConfig,
     },
-    /// Sequences up to this one are used; what did not arrive of them is gone.
+    /// Advances the last sequence to `up_to`. Sequences that were not copied count as deleted.
     Skip { up_to: u64 },
-    /// Messages that were removed since they arrived: all below `first_seq`, and all of `ranges`, from the first to the last of
-    /// each.
+    /// Removes messages that the source deleted after they were copied: all below `first_seq`, and the inclusive `ranges`.
     Gone { first_seq: u64, ranges: Vec<(u64, u64)> },
-    /// Message ids of a bucket of time, each with its message's sequence and time.
+    /// The deduplication IDs of one time bucket, each with its message's sequence and timestamp.
     Ids {
         bucket: u64,
         ids: Vec<(Box<[u8]>, u64, u64)>,
     },
-    /// A consumer, as its row has it.
+    /// A consumer's encoded row.
     Consumer { consumer: ConsumerId, row: Box<[u8]> },
-    /// A writer, as its row has it. Level 2.
+    /// A writer's encoded row. Format 2.
     Writer { writer: u64, row: Box<[u8]> },
-    /// The ledger, as its row has it. Level 2.
+    /// The encoded row of the stream's transaction state. Format 2.
     Ledger { row: Box<[u8]> },
     /// A forwarding mark. Format 4.
     Mark { source: StreamId, seq: SourceSeq },
     /// A record that waits to be republished. Format 5.
     Outbox { seq: u64, row: Box<[u8]> },
-    /// When schedules fire next, and their sequences. Format 5.
+    /// The next firing time and the sequence of each schedule. Format 5.
     Schedules { firings: Vec<(u64, u64)> },
-    /// All has arrived that the other group holds: the stream waits for its turn. Refused, unless that is so.
+    /// Ends the copy, which then waits for the cutover. Refused unless the copy matches the source's `summary`.
     Settle { summary: Summary, config: StreamConfig },
-    /// `Settle` and `CutOver` for a stream from a backup, whose size may be accounted differently here. Format 5.
+    /// `Verify` and `CutOver` for a stream from a backup, whose size may be accounted differently here. Format 5.
     Restored { summary: Summary, config: StreamConfig },
-    /// It is in this group from now on.
+    /// Makes the target's copy the live stream.
     CutOver,
-    /// The stream rests in the group that it leaves: nothing changes it there until the move has ended.
+    /// Freezes the stream in the source group, which rejects all changes until the move ends.
     Freeze,
-    /// The move was given up: the stream goes on where it was.
+    /// Unfreezes the stream in the source group after the move was aborted.
     Thaw,
-    /// What the group has of the stream is dropped, if it is of this move.
+    /// Deletes the group's copy of the stream, if that copy belongs to this move.
     Forget,
 }
 
@@ -86,12 +84,11 @@ const OUTBOX: u8 = 50;
 const SCHEDULES: u8 = 60;
 const RESTORED: u8 = 30;
 
-/// A message that another group stored, to be kept with its sequence and its time. Ignored where it is there already.
+/// A message copied from another group, stored with its original sequence and timestamp. Ignored if already present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TakeIn<'a> {
-    /// The move's.
     pub number: u64,
-    /// Of its first message, if the record covers several.
+    /// For a record of several messages, the sequence of the first.
     pub seq: u64,
     /// Nanoseconds since the Unix epoch.
     pub timestamp_ns: u64,
@@ -112,7 +109,7 @@ impl<'a> TakeIn<'a> {
         self.record.encode(out);
     }
 
-    /// Reads the command's body, behind its kind.
+    /// Decodes the command's body, which follows the kind byte.
     pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
         let stream = StreamId(reader.varint()?);
@@ -294,7 +291,7 @@ impl Summary {
     }
 }
 
-/// Each range by its distance from the one before, and its length: they stand in order.
+/// Encodes ascending ranges, each as its distance from the previous one and its length.
 pub(super) fn put_ranges(out: &mut Vec<u8>, ranges: &[(u64, u64)]) {
     out.put_varint(ranges.len() as u64);
     let mut end = 0;

@@ -1,10 +1,10 @@
-//! How far a consumer has come.
+//! The command that commits a consumer's deliveries and acknowledgements.
 
 use mainstem_record::{Reader, Writer};
 
 use super::{ConsumerId, InvalidCommand, PROGRESS, StreamId, begin};
 
-/// A sequence of a consumer, and the stream's sequence of the message that had it.
+/// The consumer sequence of a delivery, and the stream sequence of its message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SeqPair {
     pub consumer: u64,
@@ -15,29 +15,29 @@ pub struct SeqPair {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
     pub stream_seq: u64,
-    /// Of its first delivery.
+    /// Consumer sequence of the first delivery.
     pub consumer_seq: u64,
-    /// When it was delivered last, nanoseconds since the Unix epoch.
+    /// Time of the last delivery, in nanoseconds since the Unix epoch.
     pub delivered_ns: u64,
-    /// How often it was delivered.
+    /// Number of deliveries so far.
     pub count: u32,
 }
 
-/// How far a consumer has come since the last time.
+/// Changes to a consumer's delivery state since its previous `Progress` command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub stream: StreamId,
     pub consumer: ConsumerId,
     /// The last delivery.
     pub delivered: SeqPair,
-    /// Messages up to here may have been delivered when the leader is gone.
+    /// Delivery reservation: a new leader must assume that messages up to this stream sequence were delivered.
     pub reserved: u64,
-    /// Delivered for the first time, or again.
+    /// Messages that were delivered or redelivered.
     pub pending: Vec<Pending>,
-    /// Acknowledged, or terminated by the client: first and last stream sequence of each range. Messages that were not
-    /// delivered to the consumer may be in them, if they do not match its filters.
+    /// Inclusive ranges of stream sequences that were acknowledged, terminated or deleted. A range may span messages that do not
+    /// match the consumer's filters and were never delivered.
     pub done: Vec<(u64, u64)>,
-    /// Delivered as often as allowed without being acknowledged, or no longer there.
+    /// Messages that reached the delivery limit unacknowledged, or could not be found.
     pub given_up: Vec<u64>,
 }
 

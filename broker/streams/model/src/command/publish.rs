@@ -1,35 +1,32 @@
-//! Publishing: a message, and what has to hold for it to be stored.
+//! The publish command: a message and the conditions for storing it.
 
 use mainstem_record::{Batch, Native, Reader, Record, Writer};
 
 use super::{Cycle, InvalidCommand, Storable, StreamId};
 use crate::config::SubjectTransform;
 
-/// What a message removes once it is stored.
+/// Selects the older messages that a stored message replaces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Rollup {
     #[default]
     None,
-    /// All older messages of its subject.
+    /// All older messages with the same subject.
     Subject,
     /// All older messages.
     All,
 }
 
-/// What has to hold for a message to be stored.
+/// Preconditions and options for storing a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions<'a> {
-    /// No message with this id was stored within the duplicate window; empty: it has none.
+    /// Deduplication ID, which must not have been stored within the duplicate window. Empty if there is none.
     pub msg_id: &'a [u8],
-    /// The stream's name.
     pub expected_stream: Option<&'a [u8]>,
-    /// The stream's last sequence.
     pub expected_last_seq: Option<u64>,
-    /// The id of the last message.
     pub expected_last_msg_id: Option<&'a [u8]>,
-    /// The last sequence of `expected_subject`; 0: there is none.
+    /// Required last sequence of the subject; 0 requires that it has no messages.
     pub expected_last_subject_seq: Option<u64>,
-    /// The subject for that, if it is not the message's own. May have wildcards.
+    /// Subject for `expected_last_subject_seq`, if not the message's own. May have wildcards.
     pub expected_subject: Option<&'a [u8]>,
     pub rollup: Rollup,
     /// Format 4.
@@ -42,7 +39,7 @@ pub struct Conditions<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     pub source: StreamId,
-    /// The mark must have reached this: the last sequence in flight to the same destination, or the default.
+    /// The last sequence in flight to the same destination, or the default. The mark must have reached it.
     pub previous: SourceSeq,
     /// At or below the mark, the message is a duplicate.
     pub seq: SourceSeq,
@@ -77,7 +74,7 @@ impl SourceSeq {
     }
 }
 
-/// A message to store, under conditions.
+/// A message with the conditions for storing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Publish<'a> {
     pub conditions: Conditions<'a>,
@@ -92,9 +89,9 @@ const LAST_SUBJECT_SEQ: u8 = 1 << 4;
 const SUBJECT: u8 = 1 << 5;
 const ROLLUP_SUBJECT: u8 = 1 << 6;
 const ROLLUP_ALL: u8 = 1 << 7;
-/// An otherwise invalid combination. The link follows, and then the real flags.
+/// An otherwise invalid flag combination, which signals that a link follows, and then the real flags.
 const LINK: u8 = ROLLUP_SUBJECT | ROLLUP_ALL;
-/// Two more invalid combinations. Each precedes the link or the real flags.
+/// `PASSING` and `RETURNING` are invalid flag combinations that encode the [`Cycle`]. They precede the link or the real flags.
 const PASSING: u8 = LINK | 1;
 const RETURNING: u8 = LINK | 2;
 
@@ -117,7 +114,7 @@ impl<'a> Publish<'a> {
         self.encode_body(out);
     }
 
-    /// Passes on a copy with the transformed subject, or with its own if the transform does not apply.
+    /// Calls `then` with a copy that has the transformed subject, or the original subject if the transform does not apply.
     pub(super) fn transformed(&self, transform: &SubjectTransform, then: impl FnOnce(Publish<'_>)) {
         let renamed;
         let mut copy = *self;
@@ -135,7 +132,7 @@ impl<'a> Publish<'a> {
         self.record.encode(out);
     }
 
-    /// Reads the command's body, behind its kind.
+    /// Decodes the command's body, which follows the kind byte.
     #[inline]
     pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
@@ -157,7 +154,7 @@ pub(super) fn record_of(body: &[u8]) -> Result<(StreamId, Record<'_>), InvalidCo
 }
 
 impl<'a> Conditions<'a> {
-    /// Nothing has to hold, and nothing is removed.
+    /// Whether no condition or option is set.
     #[inline]
     pub fn is_none(&self) -> bool {
         self.flags() == 0 && self.link.is_none() && self.cycle == Cycle::None

@@ -1,7 +1,8 @@
-//! One message for several streams of a group, written once. Level 2.
+//! Storing one message in several streams of a group while writing it only once. Format 2.
 //!
-//! The first stream gets it by a publish. Each other one gets a *share*: a command that has a subject of its own, and says how many
-//! commands before it that publish stands. They stay in one entry. Who has to part them [makes each whole](unshared) first.
+//! The first stream gets a publish. Each further stream gets a *share*: a command with its own subject and a backward offset to
+//! that publish. They must stay in one entry, so code that separates them first [expands each share](unshared) into a full
+//! publish.
 
 use std::borrow::Cow;
 
@@ -9,13 +10,13 @@ use mainstem_record::{Native, Reader, Record, Writer};
 
 use super::{CONDITIONAL_SHARE, Conditions, InvalidCommand, PUBLISH, Publish, SHARE, StreamId, begin};
 
-/// The message of another command, under another subject.
+/// A reference to the message of an earlier publish in the same entry, with a different subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share<'a> {
-    /// Commands from that one to this one.
+    /// Number of commands back to the publish.
     pub distance: usize,
     pub subject: &'a [u8],
-    /// Its own [`Conditions`], encoded. Empty before format 4.
+    /// The share's own encoded [`Conditions`]. Empty before format 4.
     pub conditions: &'a [u8],
 }
 
@@ -53,13 +54,13 @@ impl<'a> Share<'a> {
         ))
     }
 
-    /// `None`: the command is no share.
+    /// Decodes a share; `None` for any other command.
     #[inline]
     pub fn of(command: &'a [u8]) -> Option<(StreamId, Self)> {
         is_share(command).then(|| Self::decode(command).ok())?
     }
 
-    /// What it stands for, where it is number `ordinal` of these commands.
+    /// Resolves the share at position `ordinal` into a full publish. `command` looks up a command by position.
     pub fn publish(
         &self,
         ordinal: usize,
@@ -84,7 +85,8 @@ impl<'a> Share<'a> {
     }
 }
 
-/// One of some commands, so that it needs none of the others; `None`: there is none, or it names none.
+/// Returns command `ordinal` in self-contained form, with a share expanded into a publish. `None` if the command or its publish
+/// is missing.
 pub fn unshared<'a>(ordinal: usize, command: impl Fn(usize) -> Option<&'a [u8]>) -> Option<Cow<'a, [u8]>> {
     let own = command(ordinal)?;
     let Some((stream, share)) = Share::of(own) else {
@@ -95,7 +97,7 @@ pub fn unshared<'a>(ordinal: usize, command: impl Fn(usize) -> Option<&'a [u8]>)
     Some(whole.into())
 }
 
-/// One of some commands that stand one after the other.
+/// Returns command `ordinal` of the concatenated `commands`, whose end offsets are `ends`.
 #[inline]
 pub fn nth<'a>(commands: &'a [u8], ends: &[u32], ordinal: usize) -> Option<&'a [u8]> {
     let end = *ends.get(ordinal)?;
@@ -103,14 +105,14 @@ pub fn nth<'a>(commands: &'a [u8], ends: &[u32], ordinal: usize) -> Option<&'a [
     commands.get(start as usize..end as usize)
 }
 
-/// Some of these commands, and where each ends. Shares whose publish is left out or moves away from them get the next best one:
-/// the first of them is made whole.
+/// Concatenates the commands at `ordinals`, and returns them with their end offsets. If shares are separated from their publish,
+/// the first becomes a full publish and the rest refer to it.
 pub fn select<'a>(
     ordinals: impl IntoIterator<Item = usize>,
     command: impl Fn(usize) -> Option<&'a [u8]>,
 ) -> (Vec<u8>, Vec<u32>) {
     let (mut commands, mut ends) = (Vec::new(), Vec::new());
-    // Where the message that was written last stood, and stands now.
+    // Old and new position of the last message that was written in full.
     let mut written = None;
     for ordinal in ordinals {
         let share = command(ordinal).and_then(Share::of);

@@ -1,4 +1,4 @@
-//! What the leader proposes when a message's deadline is reached. Format 5.
+//! The command that the leader proposes when a message's deadline is reached. Format 5.
 
 use mainstem_record::{Reader, Record, Writer};
 

@@ -1,45 +1,45 @@
-//! Messages whose writers number them, or make them part of a transaction. Level 2.
+//! Commands of idempotent and transactional producers (writers). Format 2.
 
 use mainstem_record::{Reader, Writer as _};
 
 use super::{InvalidCommand, Publish, Storable, StreamId, begin};
 use crate::config::SubjectTransform;
 
-/// Who writes. One of a higher epoch shuts out those before it.
+/// A producer's identity. A higher epoch fences all lower ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writer {
     pub id: u64,
     pub epoch: u16,
 }
 
-/// The place of a record among all that its writer sends to a stream.
+/// A record's producer sequence in one stream, used to detect retries and gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbering {
     pub writer: Writer,
-    /// The number of its first message. Numbers have 31 bits, and begin with 0 in each epoch.
+    /// Producer sequence of the record's first message. Sequences have 31 bits and start at 0 in each epoch.
     pub first: u32,
-    /// It belongs to the transaction that the writer has open.
+    /// Whether the record belongs to the writer's open transaction.
     pub is_transactional: bool,
 }
 
-/// A publish with what its writer says of it.
+/// A publish with producer metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write<'a> {
-    /// When the newest of its messages was made by the writer's clock, milliseconds since the Unix epoch.
+    /// Producer timestamp of the record's newest message, in milliseconds since the Unix epoch.
     pub made_ms: i64,
     pub numbering: Option<Numbering>,
     /// Present from format 5 on; 0 if the epoch is unknown.
     pub leader_epoch: Option<u32>,
-    /// Its id is looked for only where the writer is not known yet, and is not noted: before level 2, ids told numbered records apart.
-    /// Without a numbering it has an ID only from format 5 on, and is deduplicated like any publish.
+    /// With a `numbering`, the message ID is checked only if the writer is still unknown, and is not recorded: IDs deduplicated
+    /// numbered records before format 2. Without one, the publish has an ID only from format 5 on, and is deduplicated as usual.
     pub publish: Publish<'a>,
 }
 
-/// What a stream is told of a transaction.
+/// A transaction marker: begins, commits or aborts a writer's transaction in one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marker {
     pub writer: Writer,
-    /// Grows with each transaction of the writer, from 1: a marker that comes late or twice does nothing to another one.
+    /// The writer's transaction counter, starting at 1. Keeps a late or duplicate marker from affecting another transaction.
     pub number: u64,
     pub kind: MarkerKind,
 }
@@ -49,14 +49,14 @@ pub struct Marker {
 pub enum MarkerKind {
     Begin = 0,
     Commit = 1,
-    /// Its messages are removed.
+    /// Removes the transaction's messages.
     Abort = 2,
 }
 
 const UNNUMBERED: u8 = 0;
 const NUMBERED: u8 = 1;
 const TRANSACTIONAL: u8 = 2;
-/// Precedes the kind of numbering, followed by the epoch.
+/// Tag for a leader epoch. The epoch follows, and then the kind of numbering.
 const LEADER_EPOCH: u8 = 3;
 
 impl Writer {
@@ -104,7 +104,7 @@ impl Storable for Write<'_> {
 }
 
 impl<'a> Write<'a> {
-    /// Reads the command's body, behind its kind.
+    /// Decodes the command's body, which follows the kind byte.
     pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
         let stream = StreamId(reader.varint()?);

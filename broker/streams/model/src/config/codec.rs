@@ -1,4 +1,4 @@
-//! Configurations as they are kept: a version, then the fields in order.
+//! The persisted encoding of configurations: a version, then the fields in order.
 
 use mainstem_record::{Reader, Truncated, Writer};
 
@@ -7,16 +7,16 @@ use super::{
     ReplayPolicy, Retention, Storage, StreamConfig, StreamConsumerLimits, StreamPlacement,
 };
 
-/// Version 2 added a stream's compression, and whether a consumer has a name of its own.
+/// Version 2 added a stream's `compression` and a consumer's `is_unnamed`.
 const VERSION: u8 = 2;
 
-/// Version 3 added a stream's placement. It is written only where there is one.
+/// Version 3 added a stream's placement. It is written only for streams that have one.
 const PLACED_VERSION: u8 = 3;
 
 /// Version 4 added the settings of format 5. It is written only for streams and consumers that use one.
 const FEATURES_VERSION: u8 = 4;
 
-/// Why bytes are not a configuration.
+/// Error from decoding a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidConfig {
     #[error("unknown version {0}")]
@@ -82,9 +82,9 @@ fn metadata(reader: &mut Reader<'_>) -> Read<Metadata> {
     (0..count).map(|_| Ok((text(reader)?, text(reader)?))).collect()
 }
 
-/// An enum as one byte.
+/// An enum that is encoded as one byte.
 trait Choice: Copy + PartialEq + 'static {
-    /// All values; a value's place is its byte.
+    /// All variants. A variant's index here is its encoding.
     const ALL: &'static [Self];
 
     fn put(self, out: &mut Vec<u8>) {
@@ -197,7 +197,7 @@ impl StreamConfig {
         }
     }
 
-    /// Takes a configuration from the front of what is read.
+    /// Decodes a configuration and advances `reader` past it.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidConfig> {
         let version = version(reader)?;
         let config = Self {
@@ -299,7 +299,7 @@ impl ConsumerConfig {
         }
     }
 
-    /// Takes a configuration from the front of what is read.
+    /// Decodes a configuration and advances `reader` past it.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidConfig> {
         let version = version(reader)?;
         let config = Self {

@@ -4,7 +4,7 @@ use super::Metadata;
 
 const OWNER_KEY: &str = "mainstem.owner";
 
-/// Where a consumer begins.
+/// Selects the message at which a consumer starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DeliverPolicy {
     /// At the first message.
@@ -12,7 +12,7 @@ pub enum DeliverPolicy {
     All,
     /// At the last message that matches.
     Last,
-    /// Behind the last message.
+    /// After the last message, so only new messages are delivered.
     New,
     /// At `opt_start_seq`.
     ByStartSequence,
@@ -22,26 +22,26 @@ pub enum DeliverPolicy {
     LastPerSubject,
 }
 
-/// What an acknowledgement of a message covers.
+/// Selects which messages an acknowledgement covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AckPolicy {
-    /// There are none: delivered is acknowledged.
+    /// No acknowledgements: a delivery counts as acknowledged.
     #[default]
     None,
-    /// All messages up to it.
+    /// The acknowledged message and all earlier ones.
     All,
-    /// That message.
+    /// Only the acknowledged message.
     Explicit,
     /// All messages up to the one that a flow control response names. Nothing is redelivered on a timeout.
     FlowControl,
 }
 
-/// How a pull consumer chooses among waiting requests.
+/// Policy for choosing among a pull consumer's waiting requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PriorityPolicy {
     #[default]
     None,
-    /// A request may ask to be served only above a backlog.
+    /// A request may set a minimum backlog below which it is not served.
     Overflow,
     /// One client gets all messages until it stops pulling or is unpinned.
     PinnedClient,
@@ -49,22 +49,22 @@ pub enum PriorityPolicy {
     Prioritized,
 }
 
-/// How fast messages are delivered.
+/// The pace of delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplayPolicy {
     #[default]
     Instant,
-    /// As they were published.
+    /// At the pace at which the messages were published.
     Original,
 }
 
-/// A consumer's configuration. What is not set is 0 or empty until [`ConsumerConfig::validate`] fills in the defaults.
+/// A consumer's configuration. Unset fields are 0 or empty until [`ConsumerConfig::validate`] fills in the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// Empty: an ephemeral consumer, which is removed when it is not used.
+    /// Durable name. Empty for an ephemeral consumer, which is deleted when inactive.
     pub durable: Box<str>,
     pub name: Box<str>,
-    /// The name was made up, because the client gave none: to clients it is no part of the configuration.
+    /// Whether `name` was generated because the client gave none. Clients then do not see it in the configuration.
     pub is_unnamed: bool,
     pub description: Box<str>,
     pub deliver_policy: DeliverPolicy,
@@ -73,9 +73,9 @@ pub struct ConsumerConfig {
     pub opt_start_time_ns: Option<i64>,
     pub ack_policy: AckPolicy,
     pub ack_wait_ns: i64,
-    /// Deliveries of one message; -1: no limit.
+    /// Maximum deliveries per message; -1: no limit.
     pub max_deliver: i64,
-    /// Time to acknowledge, a delivery each; the last is used for all that follow.
+    /// Acknowledgement timeout for each successive delivery. The last value applies to all further ones.
     pub backoff_ns: Vec<i64>,
     pub filter_subject: Box<str>,
     pub filter_subjects: Vec<Box<str>>,
@@ -83,25 +83,25 @@ pub struct ConsumerConfig {
     /// 0: no limit.
     pub rate_limit_bits_per_s: u64,
     pub sample_freq: Box<str>,
-    /// Pull requests that wait at once.
+    /// Maximum waiting pull requests.
     pub max_waiting: i64,
-    /// Messages that wait for acknowledgement at once; -1: no limit.
+    /// Maximum unacknowledged messages; -1: no limit.
     pub max_ack_pending: i64,
     pub flow_control: bool,
     pub headers_only: bool,
-    /// Messages of a pull request at most; 0: no limit.
+    /// Maximum messages per pull request; 0: no limit.
     pub max_batch: i64,
-    /// Time of a pull request at most; 0: no limit.
+    /// Maximum expiry of a pull request; 0: no limit.
     pub max_expires_ns: i64,
-    /// Bytes of a pull request at most; 0: no limit.
+    /// Maximum bytes per pull request; 0: no limit.
     pub max_bytes: i64,
-    /// Where a push consumer delivers; empty: a pull consumer.
+    /// Subject that a push consumer delivers to. Empty for a pull consumer.
     pub deliver_subject: Box<str>,
     pub deliver_group: Box<str>,
     pub idle_heartbeat_ns: i64,
-    /// How long it stays when nobody uses it; 0: for ever, if durable.
+    /// Idle time after which the consumer is deleted; 0 for a durable consumer: never.
     pub inactive_threshold_ns: i64,
-    /// 0: as the stream.
+    /// 0: the same as the stream.
     pub num_replicas: i32,
     pub mem_storage: bool,
     pub metadata: Metadata,
@@ -109,21 +109,19 @@ pub struct ConsumerConfig {
     pub pause_until_ns: u64,
     pub priority_groups: Vec<Box<str>>,
     pub priority_policy: PriorityPolicy,
-    /// How long a client stays pinned after its last pull.
+    /// Time for which a client stays pinned after its last pull.
     pub priority_timeout_ns: i64,
     /// Marks the ephemeral consumer of another server's mirror or source.
     pub direct: bool,
-    /// Creating it again resets it to its acknowledgement floor.
+    /// If set, creating the consumer again resets it to its acknowledgement floor.
     pub sourcing: bool,
 }
 
 impl ConsumerConfig {
-    /// Stays when nobody uses it.
     pub fn is_durable(&self) -> bool {
         !self.durable.is_empty()
     }
 
-    /// Delivers to a subject of its own, instead of answering requests.
     #[inline]
     pub fn is_push(&self) -> bool {
         !self.deliver_subject.is_empty()
@@ -151,7 +149,7 @@ impl ConsumerConfig {
             || self.sourcing
     }
 
-    /// All filters; none: everything.
+    /// All filter subjects. Without any, every message matches.
     #[inline]
     pub fn filters(&self) -> impl Iterator<Item = &str> {
         let one = Some(&*self.filter_subject).filter(|filter| !filter.is_empty());

@@ -1,4 +1,4 @@
-//! Which consumer configurations are good, and what may change.
+//! Validation of consumer configurations and their updates.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ const DEFAULT_MAX_WAITING: i64 = 512;
 const SHORTEST_HEARTBEAT_NS: i64 = Duration::from_millis(100).as_nanos() as i64;
 const SHORTEST_EXPIRES_NS: i64 = Duration::from_millis(1).as_nanos() as i64;
 
-/// What a node and an account allow a consumer. 0 and below: no limit.
+/// Node and account limits for consumers. Zero or negative means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerLimits {
     pub max_request_batch: i64,
-    /// Of the node.
+    /// The node's limit.
     pub max_ack_pending: i64,
     pub account_max_ack_pending: i64,
 }
 
 impl ConsumerConfig {
-    /// Checks the configuration and fills in what is not set. `pedantic`: what would be changed is an error.
+    /// Validates the configuration and fills in defaults. With `pedantic`, a value that would be adjusted is an error instead.
     pub fn validate(
         &mut self,
         stream: &StreamConfig,
@@ -372,8 +372,8 @@ fn inherit(value: &mut i64, from: i64, reason: &'static str, pedantic: bool) -> 
     Ok(())
 }
 
-/// Whether a consumer may change from `old` to `new`, which is [valid](ConsumerConfig::validate). `bound`: somebody
-/// listens on the old deliver subject.
+/// Checks that a consumer may be updated from `old` to the already [validated](ConsumerConfig::validate) `new`. `bound`: the old
+/// deliver subject has a subscriber.
 pub fn check_consumer_update(old: &ConsumerConfig, new: &ConsumerConfig, bound: bool) -> Result<(), Error> {
     let changed = [
         (

@@ -39,7 +39,7 @@ impl ConsumerConfig {
         }
     }
 
-    /// The stream that it holds messages for.
+    /// Name of the stream that this consumer holds messages for.
     pub fn holder(&self) -> Option<&str> {
         self.metadata.get(HOLDER_KEY).map(|name| &**name)
     }

@@ -1,4 +1,4 @@
-//! How streams and consumers are configured. The names are NATS's.
+//! Stream and consumer configuration. Field names follow NATS.
 
 mod codec;
 mod consumer;
@@ -26,36 +26,35 @@ pub use transform::SubjectTransform;
 
 use std::collections::BTreeMap;
 
-/// Says in a stream's metadata that it captures `nothing`, as one that is published to by its name does. A stream without subjects
-/// captures its name otherwise.
+/// Metadata key whose value `nothing` makes a stream capture no subjects, for streams that are published to by name. Otherwise a
+/// stream without subjects captures its own name.
 pub const CAPTURES_KEY: &str = "mainstem.captures";
 
 /// Metadata key of a stream whose owner trims it to `max_bytes` with `Streams::trim`. Format 5.
 pub const SOFT_LIMIT_KEY: &str = "mainstem.soft_limit";
 
-/// Consumers whose deliveries have owners say so by this key of their metadata. An owner waits for confirmations at subjects below its
-/// inbox, as different leaders may number their deliveries alike.
+/// Consumer metadata key that enables delivery ownership. An owner receives ack confirmations on subjects below its inbox, which
+/// identifies it: different leaders may use the same delivery numbers.
 pub const OWNED_KEY: &str = "mainstem.owned";
 
-/// The highest sequence: far beyond what is ever reached, and far enough from where numbers end that none overflows.
+/// The highest sequence. Unreachable in practice, and far enough below `u64::MAX` that arithmetic on sequences cannot overflow.
 pub const MAX_SEQ: u64 = 1 << 62;
 
-/// Longest name of a stream or a durable consumer, in bytes.
+/// Maximum length of a stream or durable consumer name.
 pub const MAX_NAME_BYTES: usize = 255;
-/// Longest description, in bytes.
 pub const MAX_DESCRIPTION_BYTES: usize = 4 * 1024;
-/// Most bytes of keys and values of the metadata.
+/// Maximum total size of metadata keys and values.
 pub const MAX_METADATA_BYTES: usize = 128 * 1024;
 
-/// Subjects of a stream at most: each is compared with each.
+/// Maximum subjects per stream. The overlap check is quadratic.
 pub const MAX_SUBJECTS: usize = 4096;
-/// Filters of a consumer at most: so is each of them, and every message with all.
+/// Maximum filters per consumer. The overlap check is quadratic, and each message is matched against all filters.
 pub const MAX_FILTERS: usize = 1024;
 
-/// What users attach to a stream or a consumer.
+/// User-defined key-value pairs of a stream or consumer.
 pub type Metadata = BTreeMap<Box<str>, Box<str>>;
 
-/// What a stream or a consumer may be called: one token that is also a file name.
+/// Whether `name` is valid for a stream or consumer: a single subject token that is also usable as a file name.
 pub fn is_valid_name(name: &str) -> bool {
     !name.is_empty()
         && !name.bytes().any(|byte| {

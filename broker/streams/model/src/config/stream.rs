@@ -2,19 +2,19 @@
 
 use super::{Metadata, SubjectTransform};
 
-/// When messages leave a stream.
+/// Policy for when messages are removed from a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Retention {
-    /// At the limits.
+    /// When a size, count or age limit is reached.
     #[default]
     Limits,
-    /// When every consumer that wants a message has acknowledged it.
+    /// When every consumer whose filters match the message has acknowledged it.
     Interest,
-    /// When its one consumer has acknowledged it.
+    /// When the message's only consumer has acknowledged it.
     WorkQueue,
 }
 
-/// Where messages are kept.
+/// A stream's storage type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Storage {
     #[default]
@@ -22,27 +22,27 @@ pub enum Storage {
     Memory,
 }
 
-/// What gives way at a limit.
+/// Selects which messages are discarded when a limit is reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Discard {
-    /// The oldest messages.
+    /// Remove the oldest messages.
     #[default]
     Old,
-    /// The new message: it is refused.
+    /// Refuse the new message.
     New,
 }
 
-/// What an acknowledged publish means.
+/// The durability that a publish acknowledgement guarantees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PersistMode {
-    /// It is fsynced.
+    /// The message is fsynced.
     #[default]
     Default,
-    /// It is received, and may be lost at a crash.
+    /// The message was received, but a crash may lose it.
     Async,
 }
 
-/// What the messages of a stream are to be compressed with.
+/// Compression algorithm for a stream's messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compression {
     #[default]
@@ -50,19 +50,19 @@ pub enum Compression {
     S2,
 }
 
-/// Defaults and bounds for the consumers of a stream; 0: none.
+/// Defaults and upper limits for a stream's consumers; 0: none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamConsumerLimits {
     pub inactive_threshold_ns: i64,
     pub max_ack_pending: i64,
 }
 
-/// Which nodes may hold a stream.
+/// Restricts the nodes that may hold a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamPlacement {
-    /// The name of a cluster; empty: any.
+    /// Cluster name; empty: any.
     pub cluster: Box<str>,
-    /// Tags that each node has all of.
+    /// Each node must have all of these tags.
     pub tags: Vec<Box<str>>,
 }
 
@@ -73,7 +73,7 @@ pub struct StreamSource {
     pub opt_start_seq: u64,
     pub opt_start_time_ns: Option<i64>,
     pub filter_subject: Box<str>,
-    /// Filters that also rename what they select. Excludes `filter_subject`.
+    /// Filters that also rewrite the subjects that they match. Mutually exclusive with `filter_subject`.
     pub subject_transforms: Vec<SubjectTransform>,
     pub external: Option<ExternalStream>,
     pub consumer: Option<SourceConsumer>,
@@ -100,13 +100,13 @@ pub struct Republish {
     pub headers_only: bool,
 }
 
-/// A stream's configuration. What is not set is 0 or empty until [`StreamConfig::validate`] fills in the defaults;
-/// from then on a limit of -1 is no limit.
+/// A stream's configuration. Unset fields are 0 or empty until [`StreamConfig::validate`] fills in the defaults. After that, a
+/// limit of -1 means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamConfig {
     pub name: Box<str>,
     pub description: Box<str>,
-    /// What it captures.
+    /// Subject filters whose messages the stream captures.
     pub subjects: Vec<Box<str>>,
     pub retention: Retention,
     pub max_consumers: i64,
@@ -115,30 +115,30 @@ pub struct StreamConfig {
     /// 0: no limit.
     pub max_age_ns: i64,
     pub max_msgs_per_subject: i64,
-    /// Headers and payload, in bytes.
+    /// Maximum size of headers plus payload, in bytes.
     pub max_msg_size: i32,
     pub discard: Discard,
-    /// `max_msgs_per_subject` refuses new messages, instead of removing old ones.
+    /// At `max_msgs_per_subject`, refuse new messages instead of removing old ones.
     pub discard_new_per_subject: bool,
     pub storage: Storage,
     pub num_replicas: i32,
-    /// `None`: any node may hold it.
+    /// `None`: any node may hold the stream.
     pub placement: Option<StreamPlacement>,
-    /// Publishes are not answered.
+    /// Disables publish acknowledgements.
     pub no_ack: bool,
-    /// How long a message id is remembered.
+    /// Time for which message IDs are kept for deduplication.
     pub duplicate_window_ns: i64,
-    /// Sequence of the first message; 0: 1.
+    /// Sequence of the first message; 0 means 1.
     pub first_seq: u64,
-    /// Messages can be got without the API's round trip.
+    /// Allows direct gets, which any replica can serve.
     pub allow_direct: bool,
-    /// The same for mirrors of it.
+    /// For a mirror: also serves direct gets for the mirrored stream.
     pub mirror_direct: bool,
-    /// Nothing comes in or goes out any more.
+    /// Forbids adding and removing messages, permanently.
     pub sealed: bool,
     pub deny_delete: bool,
     pub deny_purge: bool,
-    /// A message may replace what is older than it.
+    /// Allows a rollup message to replace older messages.
     pub allow_rollup: bool,
     pub consumer_limits: StreamConsumerLimits,
     pub persist_mode: PersistMode,
@@ -149,7 +149,7 @@ pub struct StreamConfig {
     pub mirror: Option<Box<StreamSource>>,
     /// Streams whose messages are appended to this one.
     pub sources: Vec<StreamSource>,
-    /// Renames messages before they are stored.
+    /// Rewrites the subjects of messages before they are stored.
     pub subject_transform: Option<SubjectTransform>,
     pub republish: Option<Republish>,
     /// See [`StreamConfig::owner`]. Clients can neither read nor set it.
@@ -194,7 +194,7 @@ impl StreamConfig {
         self.origins().next().is_some() || self.subject_transform.is_some() || self.republish.is_some()
     }
 
-    /// Whether it has a setting that nodes before format 5 cannot decode.
+    /// Whether any setting cannot be decoded by nodes before format 5.
     pub fn needs_format_5(&self) -> bool {
         self.needs_owner()
             || self.is_importing()

@@ -1,4 +1,4 @@
-//! Which stream configurations are good, and what may change.
+//! Validation of stream configurations and their updates.
 
 use std::time::Duration;
 
@@ -18,15 +18,14 @@ const MAX_REPLICAS: i32 = 5;
 /// See [`CAPTURES_KEY`].
 const NOTHING: &str = "nothing";
 
-/// What a node and an account allow a stream. 0: no limit.
+/// Node and account limits for streams; 0: no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamLimits {
     pub max_duplicate_window_ns: i64,
-    /// Largest `max_bytes`.
+    /// Upper limit for a stream's `max_bytes`.
     pub max_stream_bytes: i64,
-    /// Streams have to set `max_bytes`.
     pub max_bytes_required: bool,
-    /// There are other nodes that may have replicas.
+    /// Whether the node is part of a cluster, so that streams can be replicated.
     pub clustered: bool,
 }
 
@@ -39,7 +38,7 @@ pub(super) fn pedantic_error<T>(reason: &'static str) -> Result<T, Error> {
 }
 
 impl StreamConfig {
-    /// Checks the configuration and fills in what is not set. `pedantic`: what would be changed is an error.
+    /// Validates the configuration and fills in defaults. With `pedantic`, a value that would be adjusted is an error instead.
     pub fn validate(&mut self, limits: &StreamLimits, pedantic: bool) -> Result<(), Error> {
         self.check_names()?;
         self.fill_replicas(limits.clustered)?;
@@ -314,7 +313,7 @@ impl StreamConfig {
     }
 }
 
-/// 0 and what is below -1 become -1: no limit.
+/// Normalizes 0 and values below -1 to -1, which means unlimited.
 fn no_limit(value: &mut i64, reason: &'static str, pedantic: bool) -> Result<(), Error> {
     if pedantic && *value < -1 {
         return pedantic_error(reason);
@@ -325,8 +324,8 @@ fn no_limit(value: &mut i64, reason: &'static str, pedantic: bool) -> Result<(),
     Ok(())
 }
 
-/// Whether a stream may change from `old` to `new`, which is [valid](StreamConfig::validate). Fills in what a sealed
-/// stream implies.
+/// Checks that a stream may be updated from `old` to the already [validated](StreamConfig::validate) `new`. If `new` is sealed,
+/// also applies the settings that this implies.
 pub fn check_stream_update(old: &StreamConfig, new: &mut StreamConfig) -> Result<(), Error> {
     if new.name != old.name {
         return invalid("stream configuration name must match original");

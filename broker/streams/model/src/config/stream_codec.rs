@@ -5,7 +5,7 @@ use mainstem_record::{Reader, Writer};
 use super::codec::{Read, flag, list, text};
 use super::{ExternalStream, Republish, SourceConsumer, StreamConfig, StreamSource, SubjectTransform};
 
-/// An option is encoded as a list of at most one item.
+/// Encodes a list. Also used for an `Option`, as a list of at most one item.
 fn put_each<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
     out.put_varint(items.len() as u64);
     for item in items {

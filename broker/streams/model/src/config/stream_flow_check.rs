@@ -22,7 +22,7 @@ fn first_violation(rules: &[(bool, u16, &'static str)]) -> Result<(), Error> {
     }
 }
 
-/// `codes` are for an invalid source and an invalid destination.
+/// Validates a transform. `codes` are the error codes for an invalid source and an invalid destination.
 fn check_transform(transform: &SubjectTransform, kind: &str, codes: (u16, u16)) -> Result<(), Error> {
     let (code, text) = match transform.error() {
         Some(error @ InvalidTransform::Source(_)) => (codes.0, format!("{kind} transform source: {error}")),
@@ -243,7 +243,7 @@ impl StreamConfig {
 
     /// Whether a message could return to a stream through `first`. Streams may source disjoint subjects from each other.
     fn forms_cycle(&self, first: &StreamSource, find: &impl Fn(&str) -> Option<Arc<Self>>) -> bool {
-        // The flag is set while every filter on the path passes some of the messages that `first` selects.
+        // Each entry's flag is set while every filter on the path passes some of the messages that `first` selects.
         let mut pending = vec![(first.name.clone(), true)];
         let mut visited = HashSet::new();
         while let Some((name, is_open)) = pending.pop() {
@@ -280,7 +280,7 @@ impl StreamSource {
         !self.filter_subject.is_empty() && !self.subject_transforms.is_empty()
     }
 
-    /// A durable consumer has its own filter and start position.
+    /// Whether the durable consumer is invalid, or is combined with a filter or start position; the consumer has its own.
     fn has_invalid_consumer(&self) -> bool {
         self.consumer.as_ref().is_some_and(|consumer| {
             !is_valid_name(&consumer.name)

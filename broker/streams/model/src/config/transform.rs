@@ -9,7 +9,7 @@ use crate::matching::matches;
 /// Bounds a template and its result, since a template can repeat a token.
 const MAX_SUBJECT_BYTES: usize = 16 * 1024;
 
-/// Why a transform is invalid, worded as in nats-server.
+/// Error from compiling a transform, worded as in nats-server.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvalidTransform {
     #[error("invalid subject {0}")]
@@ -39,7 +39,7 @@ enum Part {
     Partition(u32, Vec<usize>),
     Random(u32),
     Split(usize, Box<str>),
-    /// A position and a size in bytes.
+    /// Cuts a token: the function, the token's position and a size in bytes.
     Cut(Cut, usize, usize),
 }
 
@@ -69,7 +69,7 @@ impl SubjectTransform {
         &self.dest
     }
 
-    /// The subjects that it applies to.
+    /// The filter of the subjects that the transform applies to.
     pub fn filter(&self) -> &str {
         if self.src.is_empty() { ">" } else { &self.src }
     }

@@ -13,11 +13,11 @@ use super::{
 use crate::config::StreamConfig;
 use crate::error::Error;
 
-/// What to store in place of a message's own headers and properties.
+/// The headers and properties to store in place of a message's own.
 pub struct Prepared {
     pub headers: Vec<u8>,
     pub properties: Vec<u8>,
-    /// It must roll up its subject.
+    /// The message is a schedule, and must roll up its subject.
     pub is_schedule: bool,
 }
 
@@ -38,7 +38,8 @@ pub fn invalid_scheduler() -> Error {
     Error::api(400, 10212, "message schedules invalid scheduler")
 }
 
-/// `None` if the message is stored as it is. Scheduling needs a client, `user`, that has passed [`permits`](super::permits).
+/// Validates a message's headers and rewrites them for storage. Returns `None` if they need no change. Scheduling needs a
+/// client, `user`, that has passed [`permits`](super::permits).
 ///
 /// # Errors
 /// A header is invalid, or the stream does not allow it.

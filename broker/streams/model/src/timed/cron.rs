@@ -5,7 +5,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
 const DAY_S: i64 = 86_400;
-/// Longer than the widest gap between leap days.
+/// Search limit for the next match, longer than the widest gap between leap days.
 const HORIZON_S: i64 = 9 * 365 * DAY_S;
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
@@ -58,7 +58,7 @@ impl Field {
         (field.bits != 0).then_some(field)
     }
 
-    /// From `value` to the next match, or to `end`, where the field wraps around.
+    /// Returns the distance from `value` to the next match, or to `end`, where the field wraps around.
     fn distance(&self, value: i8, end: i8) -> i64 {
         i64::from((self.bits >> value).trailing_zeros()).min((end - value).into())
     }

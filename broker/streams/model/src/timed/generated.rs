@@ -17,7 +17,7 @@ pub(super) fn retain(block: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> Builder {
     Builder::from(&copy)
 }
 
-/// Whether the message already says that its subject was deleted.
+/// Whether the message is itself a delete or purge marker for its subject.
 pub fn is_marker(block: &[u8]) -> bool {
     value(block, MARKER_REASON).is_some() || value(block, "KV-Operation") == Some(b"PURGE")
 }
@@ -35,7 +35,8 @@ pub fn marker_headers(ttl_s: u64) -> Vec<u8> {
         .finish()
 }
 
-/// `content` is the header block of the source message, or else that of the schedule.
+/// Builds the headers of the message that a schedule emits. `content` is the header block of the source message, or else that of
+/// the schedule.
 pub fn fired_headers(
     config: &StreamConfig,
     (subject, schedule): (&[u8], &[u8]),

@@ -17,7 +17,7 @@ pub use self::pattern::{Pattern, invalid_pattern};
 use crate::config::StreamConfig;
 
 pub const SCHEDULE: &str = "Nats-Schedule";
-/// Names the publisher of a message that another node has forwarded.
+/// Header that names the publisher of a message forwarded by another node.
 pub const USER: &str = "Mainstem-User";
 pub const SCHEDULER: &str = "Nats-Scheduler";
 pub const TARGET: &str = "Nats-Schedule-Target";
@@ -33,7 +33,7 @@ pub const SECOND_NS: u64 = 1_000_000_000;
 /// A TTL or a deadline that is never reached.
 pub const NEVER: u64 = u64::MAX;
 
-/// Whole seconds, 0 for no TTL, or [`NEVER`]. `None` if the value is invalid.
+/// Parses a TTL into whole seconds, 0 for no TTL, or [`NEVER`]. Returns `None` if the value is invalid.
 fn parse_ttl(value: &[u8]) -> Option<u64> {
     match mainstem_text::duration::parse_unsigned(std::str::from_utf8(value).ok()?) {
         Some(ttl_ns) => Some(ttl_ns / SECOND_NS).filter(|seconds| *seconds > 0),
@@ -43,7 +43,7 @@ fn parse_ttl(value: &[u8]) -> Option<u64> {
 }
 
 impl StreamConfig {
-    /// Whether single messages can have deadlines.
+    /// Whether individual messages can have deadlines.
     #[inline]
     pub fn is_timed(&self) -> bool {
         self.allow_msg_ttl || self.allow_msg_schedules
@@ -54,7 +54,7 @@ impl StreamConfig {
         self.subject_delete_marker_ttl_ns.unsigned_abs() / SECOND_NS
     }
 
-    /// A message that expired before an older marker of its subject would leave no marker of its own.
+    /// Returns the minimum TTL. A message that expired before an older marker of its subject would leave no marker of its own.
     fn min_ttl_s(&self) -> u64 {
         if self.max_msgs_per_subject == 1 {
             0
@@ -63,7 +63,8 @@ impl StreamConfig {
         }
     }
 
-    /// When a message expires by its own TTL. An invalid TTL, which only JetStream publishes are refused for, is ignored.
+    /// Returns the time at which a message's own TTL expires. An invalid TTL is ignored: only JetStream publishes are refused
+    /// for one.
     #[inline]
     pub fn expiry_ns(&self, block: &[u8], stored_ns: u64) -> Option<u64> {
         match parse_ttl(headers::value(block, TTL).filter(|_| self.allow_msg_ttl)?)? {
@@ -83,16 +84,16 @@ impl StreamConfig {
 /// The properties of a record whose scheduling headers were validated and authorized. In any other record they are plain text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Directive<'a> {
-    /// The first firing, or 0 if the message is not a schedule.
+    /// Time of the first firing, or 0 if the message is not a schedule.
     pub due_ns: u64,
-    /// It cancels the schedule named by [`SCHEDULER`].
+    /// The message cancels the schedule named by its [`SCHEDULER`] header.
     pub cancels: bool,
     /// Empty if the publisher has no user name.
     pub owner: &'a str,
 }
 
 impl<'a> Directive<'a> {
-    /// 1 is [`mainstem_record::Native::LONG_HEADERS`].
+    /// First byte of the encoding. Tag 1 is taken by [`mainstem_record::Native::LONG_HEADERS`].
     const TAG: u8 = 2;
 
     fn encode(self) -> Vec<u8> {
@@ -113,7 +114,7 @@ impl<'a> Directive<'a> {
     }
 }
 
-/// The record properties that keep a migrated schedule active; empty for other messages.
+/// Returns the record properties that keep a migrated schedule active; empty for other messages.
 pub fn imported_properties(config: &StreamConfig, block: &[u8], now_ns: u64) -> Vec<u8> {
     if !config.allow_msg_schedules || headers::value(block, SCHEDULE).is_none() {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! When a schedule fires.
+//! Schedule patterns, and the times at which they fire.
 
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
@@ -20,7 +20,7 @@ pub fn invalid_pattern() -> Error {
 }
 
 impl Pattern {
-    /// `None` if the headers have no schedule.
+    /// Parses the schedule in a header block. Returns `None` if there is none.
     pub fn of(block: &[u8]) -> Result<Option<Self>, Error> {
         let zone = headers::lines(block).find(|(name, _)| *name == TIME_ZONE.as_bytes());
         let zone = zone
@@ -59,8 +59,8 @@ impl Pattern {
         }
     }
 
-    /// The next firing of a schedule that comes from another server. `announced_ns` is the time that its latest stored copy names.
-    /// Firings up to `fired_until_ns` have happened, even if their copies were removed since.
+    /// Returns the next firing of a schedule migrated from another server. `announced_ns` is the next time named in its latest
+    /// stored copy. Firings up to `fired_until_ns` have happened, even if their copies were removed since.
     pub fn resume(&self, stored_ns: u64, announced_ns: Option<u64>, fired_until_ns: u64) -> Option<u64> {
         let known_ns = announced_ns.or_else(|| self.after(stored_ns))?;
         match self {
@@ -73,7 +73,7 @@ impl Pattern {
         }
     }
 
-    /// The firing after the one at `due_ns`, also in RFC 3339 format. Missed firings are skipped.
+    /// Returns the firing after the one at `due_ns`, in nanoseconds and in RFC 3339 format. Missed firings are skipped.
     pub fn repeat(&self, due_ns: u64, now_ns: u64) -> Option<(u64, String)> {
         let next_ns = self
             .after(due_ns)

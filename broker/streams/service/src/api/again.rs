@@ -1,4 +1,4 @@
-//! Later steps of a change are tried again while the lead is handed over. Who asked for the change can not simply ask again: its
+//! Retries the later steps of a change across leadership transfers. The client cannot simply repeat the request, because its
 //! first step has taken effect.
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::metadata::cluster::LEADER_PATIENCE;
 use crate::service::HANDED_OVER;
 
 impl Streams {
-    /// Takes a step that may be taken twice, until some leader says what came of it.
+    /// Retries an idempotent step until a leader reports a definite outcome, or the timeout expires.
     pub(super) async fn until_led<T, F>(&self, step: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -26,8 +26,8 @@ impl Streams {
         }
     }
 
-    /// Gives a stream's data the configuration that its name has got. Another leader may have given the name a newer one
-    /// meanwhile, which is not undone. When this succeeds, the names here are as new as any.
+    /// Applies the configuration in a stream's metadata record to its data group. If another leader records a newer one
+    /// meanwhile, that one is applied too. On success, the local metadata is up to date.
     pub(crate) async fn apply_newest_config(&self, mut placed: Arc<Placed>) -> Result<(), Error> {
         let until = Instant::now() + LEADER_PATIENCE;
         loop {

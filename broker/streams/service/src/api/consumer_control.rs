@@ -53,7 +53,7 @@ impl Streams {
             )
             .await?,
         )?;
-        // No delivery may follow the answer. If another node leads by now, it starts with the new configuration.
+        // No delivery may follow the response. If leadership has moved, the new leader starts with the new configuration.
         let _ = ask(&lane, move |engine| engine.reconfigure((stream, consumer))).await;
         self.announce_pause(stream, name, until_ns);
         Ok(())
@@ -69,7 +69,7 @@ impl Streams {
         }
     }
 
-    /// Discards the delivery state, and restarts at `seq` or behind the acknowledgement floor. Returns where it restarts.
+    /// Discards the delivery state, and restarts at `seq` or after the acknowledgement floor. Returns the new start sequence.
     #[crate::boxed]
     pub async fn reset_consumer(
         &self,

@@ -1,4 +1,4 @@
-//! Consumers: created, changed, removed.
+//! Creating, updating and deleting consumers.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use crate::replicas::lane::Lane;
 use crate::types::{Action, ConsumerInfo};
 use crate::{Streams, from_storage};
 
-/// Letters of a name that is made up.
+/// Length of a generated consumer name.
 const NAME_LETTERS: usize = 8;
 
 impl Streams {
-    /// Creates a consumer, or changes the one that has its name.
+    /// Creates a consumer, or updates the existing one of that name.
     #[crate::boxed]
     pub async fn create_consumer(
         &self,
@@ -72,13 +72,14 @@ impl Streams {
             None if action == Action::Update => return Err(Error::ConsumerDoesNotExist),
             None => self.new_consumer(account, &lane, &placed, config).await?,
         };
-        // Its stream may have moved meanwhile.
+        // Locate the stream again: it may have moved meanwhile.
         if let Ok((_, lane)) = self.locate(account, stream)
             && let Ok(info) = ask_for(&lane, move |engine| engine.take_into_use(key)).await
         {
             return self.placed_info(&lane, info);
         }
-        // Another node leads since. Asked for the same, it finds a consumer that has a name, and makes another one that has none.
+        // Leadership has moved. A retry at the new leader finds a named consumer, but would duplicate an unnamed one, so delete
+        // that.
         if !is_named {
             let (stream, consumer) = key;
             let command = Command::DeleteConsumer { stream, consumer };
@@ -89,8 +90,8 @@ impl Streams {
         Err(Error::NotAvailable)
     }
 
-    /// A consumer that is created a second time may be the one that there is. As with nats-server it is another one at a node that is
-    /// alone, where the time after which it goes was not given.
+    /// Whether repeating a create request can match the existing consumer. As in nats-server, it cannot for an ephemeral
+    /// consumer on a standalone node without an explicit inactive threshold.
     fn is_comparable(&self, config: &ConsumerConfig, stream: &StreamConfig) -> bool {
         let is_given = config.inactive_threshold_ns > 0 || stream.consumer_limits.inactive_threshold_ns > 0;
         self.peers.is_some() || !config.durable.is_empty() || is_given
@@ -115,7 +116,8 @@ impl Streams {
             Ok((start_of(view, placed.id, &config)?, highest))
         };
         let (start_seq, highest) = lane.look(look).await?;
-        // Other nodes that led the group gave numbers as well: to consumers that are gone, or are not known here yet.
+        // Derive the ID from the clock too: earlier leaders may have assigned IDs to consumers that are deleted or not yet known
+        // here.
         let consumer = handle.new_consumer_id(highest.max(self.clock.wall_ns() / 1000));
         let name: Arc<str> = Arc::from(&*config.name);
         let pause_until_ns = config.pause_until_ns;
@@ -189,7 +191,7 @@ impl Streams {
             consumer,
         };
         done(self.command(placed.id, &command).await?)?;
-        // Who is answered finds nobody there. Where another node leads by now, its engine begins without the consumer.
+        // Stop the consumer before responding. If leadership has moved, the new leader's engine starts without it.
         let _ = ask(&lane, Engine::take_changes).await;
         self.tell_deleted(account, stream, name);
         Ok(())
@@ -246,7 +248,7 @@ impl Streams {
         }
     }
 
-    /// A name that no consumer of the stream has.
+    /// Generates a name that no consumer of the stream has.
     fn made_up_name(&self, lane: &Lane, stream: StreamId) -> Box<str> {
         let hasher = FixedState::with_seed(self.clock.wall_ns());
         let mut names = (0_u64..).map(|attempt| letters(hasher.hash_one(attempt)));
@@ -256,7 +258,7 @@ impl Streams {
     }
 }
 
-/// The first sequence that a consumer may get, by its policy.
+/// Returns a new consumer's start sequence under its deliver policy.
 fn start_of(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u64, Error> {
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
     let (first, last) = (stream.first_seq, stream.stable_seq().max(stream.first_seq - 1));
@@ -273,13 +275,13 @@ fn start_of(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u6
             .last_stable(id, &filters)
             .map_err(from_storage)?
             .map_or(last + 1, |position| position.seq),
-        // The first of the last messages is found when the consumer is taken into use.
+        // The engine finds the actual first message when it activates the consumer.
         DeliverPolicy::LastPerSubject => first,
     };
     Ok(start.max(first))
 }
 
-/// A number in letters and digits.
+/// Formats a number as a fixed-length base 62 string.
 fn letters(mut number: u64) -> Box<str> {
     const ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     let mut name = String::with_capacity(NAME_LETTERS);
@@ -290,7 +292,7 @@ fn letters(mut number: u64) -> Box<str> {
     name.into()
 }
 
-/// The limits that the stream is to have for its consumers are kept by those that it has.
+/// Checks that a stream's existing consumers satisfy its new consumer limits.
 pub(super) fn check_consumers(lane: &Lane, placed: &Placed, new: &StreamConfig) -> Result<(), Error> {
     let (old, limits) = (placed.config.consumer_limits, new.consumer_limits);
     let threshold = limits.inactive_threshold_ns;

@@ -1,4 +1,4 @@
-//! Creating streams: first the name, then the data in the group that is to hold it.
+//! Stream creation: first the metadata record, then the data in its group.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ use crate::{Streams, from_storage};
 /// After this long, a group's leader has completed any creation that was interrupted.
 const CREATION_NS: u64 = 30_000_000_000;
 
-/// A stream's name, and whether it was there before.
+/// A stream's metadata record, and whether this request created it.
 enum Named {
     Before(Arc<Placed>),
     Now(Arc<Placed>),
 }
 
 impl Streams {
-    /// Creates a stream. One that exists with the same configuration is what was asked for.
+    /// Creates a stream. Succeeds if it already exists with the same configuration.
     #[crate::boxed]
     pub async fn create_stream(
         &self,
@@ -41,7 +41,7 @@ impl Streams {
         self.controller.await_nodes(&config).await;
         let turn = self.turns.of(account, &config.name).await;
         let named = match self.name_stream(account, &config).await {
-            // Another node took the lead of the names meanwhile. What the first try made is found by the second one.
+            // The metadata leader changed meanwhile. A second attempt finds the record if the first one created it.
             Err(Error::OutcomeUnknown) if self.peers.is_some() => {
                 match self.name_stream(account, &config).await {
                     Ok(Named::Before(placed)) => Ok(Named::Now(placed)),
@@ -54,7 +54,7 @@ impl Streams {
         match named? {
             Named::Before(placed) => {
                 if self.peers.is_some() {
-                    // The name may be there before its data.
+                    // The metadata record can exist before the data does.
                     self.make_missing(&placed).await?;
                     drop(turn);
                     let is_new = self.wall_ns().saturating_sub(placed.created_ns) < CREATION_NS;
@@ -120,13 +120,13 @@ impl Streams {
         self.check_room(account, &config, reserved)
     }
 
-    /// Replicas of a stream of which nobody said how many.
+    /// Returns the replica count for a stream that does not specify one.
     pub fn usual_replicas(&self) -> i32 {
         if self.is_clustered() { REPLICAS } else { 1 }
     }
 
-    /// Creates a stream with the [usual](Streams::usual_replicas) replicas. If there are too few nodes, it starts with one
-    /// and grows when they have joined.
+    /// Creates a stream with the [default](Streams::default_replicas) replica count. If there are too few nodes, it starts with
+    /// one replica and grows when they have joined.
     ///
     /// # Errors
     /// As [`create_stream`](Streams::create_stream).
@@ -161,11 +161,11 @@ impl Streams {
         }
     }
 
-    /// The stream of that name, which is [created](Streams::create_replicated) if there is none. Somebody else may be faster, and
-    /// configure it otherwise.
+    /// Returns the named stream, [creating](Streams::create_replicated) it if necessary. A concurrent request may win with a
+    /// different configuration.
     ///
     /// # Errors
-    /// There is none, and none can be made; or nobody can say.
+    /// The stream does not exist and cannot be created, or the metadata group has no quorum.
     #[crate::boxed]
     pub async fn provide(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
         if !self.is_enabled(account) {
@@ -194,7 +194,7 @@ impl Streams {
         Ok(stream)
     }
 
-    /// Finds the stream's name, or makes it.
+    /// Finds or creates the stream's metadata record.
     async fn name_stream(&self, account: &str, config: &StreamConfig) -> Result<Named, Error> {
         let found = self.meta.with(|names| match names.find(account, &config.name) {
             None if names.overlaps(account, &config.subjects, None) => Err(Error::SubjectsOverlap),
@@ -222,10 +222,10 @@ impl Streams {
         self.change_stream(&create).await.map(Named::Now)
     }
 
-    /// Makes a stream of a lone node whose name is new.
+    /// Creates the data of a new stream on a standalone node.
     async fn make_here(&self, placed: &Arc<Placed>) -> Result<(), Error> {
         if let Err(error) = self.create_data(placed).await {
-            // The name is free again; if that fails too, a restart makes the stream.
+            // Release the name. If that fails too, the next restart creates the data.
             let _ = self.change_stream(&MetaCommand::Delete { id: placed.id }).await;
             return Err(error);
         }
@@ -233,12 +233,12 @@ impl Streams {
         Ok(())
     }
 
-    /// Makes a stream of a cluster whose name is new. Another client may use it already, and if this fails, whoever leads its
-    /// group makes it.
+    /// Creates the data of a new stream in a cluster. There is no rollback, since another client may already use the stream: on
+    /// failure, its group's leader completes the creation.
     async fn make_everywhere(&self, placed: &Placed) -> Result<(), Error> {
         let made = self.make_missing(placed).await;
         made.map_err(|_| Error::OutcomeUnknown)?;
-        // The answer may come before this node's own names know.
+        // The response can arrive before the local metadata replica has applied the record.
         match self.meta.with(|names| names.get(placed.id)) {
             Some(_) => self.follow_names(),
             None => self.barrier().await.map_err(|_| Error::OutcomeUnknown)?,
@@ -246,12 +246,12 @@ impl Streams {
         Ok(())
     }
 
-    /// Sees to it that a stream's group has it, also while another node takes the lead.
+    /// Ensures that the stream exists in its data group, retrying across leader changes.
     async fn make_missing(&self, placed: &Placed) -> Result<(), Error> {
         self.until_led(|| self.create_missing(placed)).await
     }
 
-    /// A stream that was made just now, also where another node takes the lead of its group meanwhile.
+    /// Describes a newly created stream, retrying across leader changes.
     async fn describe_new(&self, placed: &Arc<Placed>) -> Result<StreamInfo, Error> {
         let describe = || self.describe_at_leader(placed).map_err(|_| Error::OutcomeUnknown);
         self.until_led(describe).await

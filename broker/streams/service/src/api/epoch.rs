@@ -1,16 +1,16 @@
-//! The epoch of a stream: it grows with each new leader, also where that is one of another group, whose terms may be lower.
+//! A stream's leader epoch. It rises with each new leader, even after a move to a group with lower terms.
 
 use crate::config::Storage;
 use crate::handle::StreamRef;
 use crate::{Place, Streams};
 
-/// An epoch has 31 bits: the number of the stream's last move, and behind it so many for the term of its group.
+/// An epoch has 31 bits: the number of the stream's last move, then this many for its group's term.
 const TERM_BITS: u32 = 20;
 const LAST: u64 = i32::MAX as u64;
 
 impl Streams {
-    /// Which node answers for a stream, and in which epoch. There is none where it is not known here, and none of streams in memory:
-    /// their groups forget their terms.
+    /// Returns the location of a stream's leader, and its epoch. The epoch is `None` if it is unknown here, and for memory
+    /// streams, whose groups do not persist their terms.
     pub fn place_and_epoch(&self, stream: &StreamRef) -> (Place, Option<u32>) {
         let placed = self.meta.with(|names| names.get(stream.id()));
         let placed = placed.filter(|placed| placed.config.storage == Storage::File);
@@ -26,7 +26,7 @@ impl Streams {
     }
 }
 
-/// It stands still where either has no more room.
+/// Combines a move number and a term. Both saturate, so the epoch never decreases.
 fn epoch(moves: u64, term: u64) -> u32 {
     let term = term.min((1 << TERM_BITS) - 1);
     ((moves.min(LAST) << TERM_BITS) + term).min(LAST) as u32

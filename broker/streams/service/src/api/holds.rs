@@ -1,4 +1,5 @@
-//! The origin's side of mirrors and sources. They read it directly, and acknowledge what they have copied on behalf of a consumer.
+//! The origin's side of mirrors and sources. They read the origin directly, and acknowledge copied messages through a *hold*: a
+//! consumer that retains messages for them.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::matching::Filters;
 use crate::metadata::reconcile::done;
 use crate::{Level5, Streams, from_storage};
 
-/// Messages that one command acknowledges.
+/// Maximum messages acknowledged by one command.
 const PAGE: usize = 2048;
 
 impl Streams {
@@ -40,7 +41,7 @@ impl Streams {
         done(self.command(stream.id(), &command).await?)
     }
 
-    /// A consumer's configuration and acknowledgement floor in this node's replica.
+    /// Returns a consumer's configuration and acknowledgement floor from the local replica.
     pub fn ack_floor(&self, stream: &StreamRef, consumer: &str) -> Result<(Arc<ConsumerConfig>, u64), Error> {
         let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
         let floor = |view: &mut View| {
@@ -74,7 +75,7 @@ impl Streams {
         Ok(())
     }
 
-    /// The holds on the streams that this node leads.
+    /// Returns the hold consumers of the streams that this node leads.
     pub fn holds(&self) -> Vec<(StreamId, Arc<ConsumerConfig>)> {
         let mut holds = Vec::new();
         for lane in self.lanes.all().iter().filter(|lane| lane.leads()) {
@@ -90,7 +91,7 @@ impl Streams {
         holds
     }
 
-    /// The matching messages from a sequence on, in this node's replica.
+    /// Counts the matching messages from `seq` on in the local replica.
     #[crate::boxed]
     pub async fn count_from(&self, stream: &StreamRef, filters: &Filters, seq: u64) -> Result<u64, Error> {
         let (_, lane) = self.locate_whole(stream.account(), stream.name())?;

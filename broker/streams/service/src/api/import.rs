@@ -9,7 +9,7 @@ use crate::machine::{Commands, View};
 use crate::metadata::reconcile::done;
 use crate::{Level5, Level6, Streams, from_storage};
 
-/// Commands of one caller share a log entry, which every read of one of them loads.
+/// Target size of one submission. Its commands share a log entry, and reading any of them loads the whole entry.
 const PIECE_BYTES: usize = 60 << 10;
 
 /// Messages for one stream. Each must name its predecessor, as an `Import` or a `Link` does, because any of them can be refused.
@@ -67,7 +67,8 @@ impl StoreBatch {
 }
 
 impl Streams {
-    /// The last message that a stream has of a source; without one, its own last sequence. Needs a replica on this node.
+    /// Returns the position of the last message copied from `source`, or without a source the stream's own last sequence. Needs
+    /// a local replica.
     #[crate::boxed]
     pub async fn source_position(
         &self,

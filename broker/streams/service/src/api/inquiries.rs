@@ -1,4 +1,4 @@
-//! What the engine is asked of consumers that are there.
+//! Queries that the consumer engine answers: consumer info and lists, and queue purges.
 
 use std::sync::Arc;
 
@@ -13,11 +13,12 @@ use crate::error::Error;
 use crate::replicas::lane::Lane;
 use crate::types::{ConsumerInfo, Page};
 
-/// Messages of a queue that are removed by one entry: nobody else has a turn meanwhile.
+/// Maximum messages purged per entry, since the group does nothing else meanwhile.
 const PURGED_AT_ONCE: u64 = 2_048;
 
 impl Streams {
-    /// Where a consumer is. The acknowledgements that it counts are committed: no later answer, of whatever leader, is behind it.
+    /// Returns a consumer's state. It counts only committed acknowledgements, so no later response from any leader reports less
+    /// progress.
     #[crate::boxed]
     pub async fn consumer_info(
         &self,
@@ -35,7 +36,7 @@ impl Streams {
         self.placed_info(&lane, info)
     }
 
-    /// Removes the first `count` messages that wait for those who read a queue. What they have stays.
+    /// Removes the first `count` ready messages of a queue. Delivered but unacknowledged messages stay.
     pub async fn purge_waiting(
         &self,
         account: &str,
@@ -56,7 +57,7 @@ impl Streams {
         Ok(())
     }
 
-    /// The names of a stream's consumers, in order.
+    /// Returns a page of a stream's consumer names, sorted.
     pub fn consumer_names(
         &self,
         account: &str,
@@ -73,7 +74,7 @@ impl Streams {
         ))
     }
 
-    /// The same of all consumers of a stream, in the order of their names.
+    /// Returns a page of [consumer infos](Self::consumer_info), sorted by name.
     pub async fn consumer_list(
         &self,
         account: &str,
@@ -91,7 +92,7 @@ impl Streams {
         Ok(self.placed_page(&lane, &keys, items.into_iter().flatten().collect()))
     }
 
-    /// The same as this node sees it at the moment, without asking anybody: for those who watch.
+    /// Like [`consumer_list`](Self::consumer_list), but from local state without confirming leadership. For monitoring.
     pub async fn consumers_now(
         &self,
         account: &str,
@@ -118,7 +119,7 @@ impl Streams {
         }
     }
 
-    /// This node has led the group since it did in a term, and a majority says so.
+    /// Confirms with a quorum that this node is still the leader in `term`.
     async fn confirm_lead(&self, lane: &Lane, term: u64) -> Result<(), Error> {
         self.confirm(lane).await?;
         match self.peers.is_none() || (lane.leads() && lane.way.term() == term) {
@@ -127,7 +128,7 @@ impl Streams {
         }
     }
 
-    /// The consumer, and where it is.
+    /// Adds the group's cluster info to a consumer's info.
     pub(super) fn placed_info(&self, lane: &Lane, info: Option<ConsumerInfo>) -> Result<ConsumerInfo, Error> {
         let info = info.ok_or(Error::ConsumerNotFound)?;
         let cluster = self.cluster_info(lane.number());
@@ -135,20 +136,20 @@ impl Streams {
     }
 }
 
-/// Has the engine answer something.
+/// Runs `query` on the engine's task and returns its result.
 pub(crate) async fn ask<R: Send + 'static>(
     lane: &Lane,
     question: impl FnOnce(&mut Engine) -> R + Send + 'static,
 ) -> Result<R, Error> {
     let (tell, answer) = oneshot::channel();
     lane.desk.run(move |engine| {
-        // Who asked may be gone.
+        // The caller may have stopped waiting.
         let _ = tell.send(question(engine));
     });
     answered(answer).await
 }
 
-/// Has the engine answer something of each consumer of a page.
+/// Runs `query` on the engine's task for each consumer of a page.
 async fn ask_each<R: Send + 'static>(
     lane: &Lane,
     keys: &Page<Key>,
@@ -164,7 +165,7 @@ async fn ask_each<R: Send + 'static>(
     .await
 }
 
-/// Has the engine answer something as soon as it can.
+/// Runs a query that the engine answers asynchronously, and waits for the result.
 pub(super) async fn ask_for<R: Send + 'static>(
     lane: &Lane,
     question: impl FnOnce(&mut Engine) -> oneshot::Receiver<R> + Send + 'static,
@@ -172,7 +173,7 @@ pub(super) async fn ask_for<R: Send + 'static>(
     answered(ask(lane, question).await?).await
 }
 
-/// What an engine answers later; it may lose the lead before that.
+/// Waits for the engine's reply. Fails if the engine stops first, as on a loss of leadership.
 async fn answered<R>(answer: oneshot::Receiver<R>) -> Result<R, Error> {
     answer.await.map_err(|_| Error::NotAvailable)
 }

@@ -1,4 +1,4 @@
-//! Transactions and compaction, as far as one stream is concerned. Who decides about them is a front.
+//! Per-stream operations for transactions and compaction. A frontend coordinates them.
 
 use crate::command::{Command, Marker, Outcome, StreamId, Writer};
 use crate::error::Error;
@@ -8,17 +8,17 @@ use crate::machine::{View, WriterInfo};
 use crate::types::PurgeOptions;
 use crate::{Level2, Streams, from_storage};
 
-/// Records or writers that one lookup visits.
+/// Maximum records or writers visited per lookup.
 const PAGE: usize = 1024;
 
 impl Streams {
-    /// Begins or ends a transaction in a stream, wherever that is led. It does no harm to say it again.
+    /// Begins or ends a transaction in a stream, from any node. Idempotent.
     ///
     /// # Errors
-    /// [`Error::Writer`]: it can not begin. Others as [`store`](Streams::store).
+    /// [`Error::Writer`] if the transaction cannot begin. Otherwise as [`store`](Streams::store).
     pub async fn mark(&self, _: Level2, stream: StreamId, marker: Marker) -> Result<(), Error> {
         if self.meta.with(|names| names.get(stream).is_none()) {
-            // Who is told that there is none never says it again.
+            // The caller treats "not found" as final, so the metadata must be current.
             self.refresh().await?;
         }
         self.by_steps(stream, &Command::Mark { stream, marker })
@@ -26,10 +26,11 @@ impl Streams {
             .map(drop)
     }
 
-    /// Removes messages that later ones stand for, and says how many. `note`, unless it is empty, is [kept](Streams::compaction_note).
+    /// Removes the superseded messages in `ranges`, and returns their number. A non-empty `note` is
+    /// [stored](Streams::compaction_note) with the stream.
     ///
     /// # Errors
-    /// Not all of them are known to be removed.
+    /// Some of the messages may not have been removed.
     pub async fn compact(
         &self,
         _: Level2,
@@ -42,7 +43,7 @@ impl Streams {
             .await
     }
 
-    /// Gives a command until it is done. Returns how many messages it removed.
+    /// Repeats a command until it completes. Returns the number of messages removed.
     pub(super) async fn by_steps(&self, stream: StreamId, command: &Command) -> Result<u64, Error> {
         let mut all = 0;
         loop {
@@ -61,7 +62,8 @@ impl Streams {
         self.in_ledger(stream, |ledger| ledger.note.clone())
     }
 
-    /// When what writers stored was made. Nothing is known of messages before the first period, or of plain publishes.
+    /// Returns the producer timestamps of the stream's records, summarized in periods. Plain publishes and messages before the
+    /// first period are not covered.
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
@@ -121,7 +123,7 @@ impl Streams {
         Ok(lane.machine.with(look).unwrap_or_default())
     }
 
-    /// The writers that this node's replica remembers, from an id on.
+    /// Returns up to `limit` writers known to the local replica, starting at ID `from`.
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
@@ -136,7 +138,7 @@ impl Streams {
             .await
     }
 
-    /// The writer has a transaction open in this node's replica.
+    /// Whether the writer has an open transaction in the local replica.
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).

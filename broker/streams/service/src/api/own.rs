@@ -1,4 +1,4 @@
-//! What a front keeps in streams for itself: it waits for each outcome, and knows for how long it leads.
+//! Writes by frontends of their own state to streams: each is awaited, and can be tied to a leadership term.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use crate::handle::StreamRef;
 use crate::outlet::Stored;
 use crate::proposer::Door;
 
-/// A time during which one node leads what holds a stream. No other one, before or after, is equal.
+/// Identifies one period of leadership of a stream's group. No two periods are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lead {
     pub group: u32,
-    /// A later lead of the same group has a higher one; none has 0.
+    /// The Raft term, which is never 0 and rises with each leader of the group.
     pub term: u64,
 }
 
-/// Messages of one stream that are stored in the order in which they are handed over: once one is not, none behind it is.
+/// An ordered sequence of writes to one stream. Once one is refused, all later ones are too.
 #[derive(Clone, Debug)]
 pub struct Chain {
     lead: Lead,
@@ -27,7 +27,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// One that begins now, and is stored during this lead only.
+    /// Starts a chain whose writes are accepted only during this leadership.
     pub fn during(lead: Lead) -> Self {
         Self {
             lead,
@@ -35,27 +35,27 @@ impl Chain {
         }
     }
 
-    /// The other one is the same, not just one of the same stream.
+    /// Whether both are handles to the same chain, and not merely to the same stream.
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.is_broken, &other.is_broken)
     }
 }
 
 impl Streams {
-    /// Begins a chain; `None`: another node leads the stream, or none.
+    /// Starts a write chain. Returns `None` unless this node leads the stream.
     pub fn chain(&self, stream: &StreamRef) -> Option<Chain> {
         self.lead_of(stream).map(Chain::during)
     }
 
-    /// Nothing of the chain was refused as yet, and the node leads the stream as it did.
+    /// Whether no write of the chain has been refused, and this node still leads the stream in the same term.
     pub fn may_go_on(&self, chain: &Chain, stream: &StreamRef) -> bool {
         !chain.is_broken.load(Ordering::Relaxed) && self.lead_of(stream) == Some(chain.lead)
     }
 
-    /// Hands over the next message of a chain. What became of it is told by what this returns.
+    /// Submits the next message of a chain. The returned future yields its outcome.
     ///
     /// # Errors
-    /// As [`store`](Streams::store); with [`Error::NotAvailable`] also what comes behind something that was refused.
+    /// As [`store`](Streams::store). Also [`Error::NotAvailable`] if an earlier write of the chain was refused.
     pub fn store_next(
         &self,
         chain: &Chain,
@@ -74,11 +74,11 @@ impl Streams {
         async move { stored(Door::outcome(submitted?).await?) }
     }
 
-    /// Stores a message, wherever the stream is led. What clients publish goes by a [`PublishBatch`](crate::PublishBatch) instead:
-    /// nobody waits for each of those.
+    /// Stores a message from any node, and waits for the outcome. Client publishes use a [`PublishBatch`](crate::PublishBatch)
+    /// instead, which is not awaited per message.
     ///
     /// # Errors
-    /// It is not stored; [`Error::OutcomeUnknown`]: nobody knows.
+    /// The message was not stored, except that with [`Error::OutcomeUnknown`] it may have been.
     pub async fn store(&self, stream: &StreamRef, message: &Publish<'_>) -> Result<Stored, Error> {
         let mut command = Vec::new();
         stream.encode(message, &mut command);
@@ -90,7 +90,7 @@ impl Streams {
         stored(outcome.await?)
     }
 
-    /// `None`: another node leads the stream, or none.
+    /// Returns the current leadership, or `None` unless this node leads the stream.
     pub fn lead_of(&self, stream: &StreamRef) -> Option<Lead> {
         let lane = self.leading_lane(stream.group())?;
         let role = *lane.group.role().borrow();
@@ -103,7 +103,7 @@ impl Streams {
         self.leads_changed.subscribe()
     }
 
-    /// The time that a message gets which is stored now, nanoseconds since the Unix epoch.
+    /// Returns the clock that timestamps messages, in nanoseconds since the Unix epoch.
     pub fn wall_ns(&self) -> u64 {
         self.clock.wall_ns()
     }

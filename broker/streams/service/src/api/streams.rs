@@ -1,4 +1,4 @@
-//! Streams: changed, removed, purged, described.
+//! Updating, deleting, purging and describing streams.
 
 use std::sync::Arc;
 
@@ -20,14 +20,13 @@ use crate::replicas::lane::Lane;
 use crate::types::{AccountInfo, InfoOptions, Page, PurgeOptions, StreamInfo, StreamSummary};
 use crate::{Streams, from_storage};
 
-/// Subjects of one answer at most.
+/// Maximum subjects in one stream info response.
 const MAX_SUBJECTS: usize = 100_000;
 
-/// Removed sequences of one answer at most.
+/// Maximum deleted sequences in one stream info response.
 const MAX_DELETED: usize = 1 << 20;
 
 impl Streams {
-    /// Changes a stream's configuration.
     #[crate::boxed]
     pub async fn update_stream(
         &self,
@@ -70,12 +69,12 @@ impl Streams {
             .await?;
         if let Err(error) = self.apply_newest_config(Arc::clone(&placed)).await {
             if self.peers.is_some() {
-                // What stands with the name takes effect: whoever leads the group next sees to it.
+                // The recorded configuration will take effect: the group's next leader reconciles it.
                 let is_there = self.meta.with(|names| names.get(placed.id)).is_some();
                 return Err(if is_there { Error::OutcomeUnknown } else { error });
             }
             let config = (*before.config).clone();
-            // If that fails too, a restart puts it right.
+            // Roll the record back. If that fails too, reconciliation at the next start applies it.
             let _ = self
                 .change_stream(&MetaCommand::Update {
                     id: before.id,
@@ -113,7 +112,8 @@ impl Streams {
         self.log.set_compression(!compressed.is_empty());
     }
 
-    /// A stream that was changed just now. Where another node leads, its answer may come before this node's replica knows.
+    /// Describes a stream after an update. It takes a read barrier, because a remote leader can respond before the local replica
+    /// has applied the change.
     async fn describe_updated(&self, placed: &Placed) -> Result<StreamInfo, Error> {
         let (placed, lane) = self.caught_up(&placed.account, &placed.config.name).await?;
         lane.machine.with(|view| self.registry.count(view));
@@ -121,7 +121,7 @@ impl Streams {
         self.describe_in(&lane, placed.id, &InfoOptions::default())
     }
 
-    /// Deletes a stream. Where nobody leads its group, what it held is removed when somebody does.
+    /// Deletes a stream. If its group has no leader, the data is removed once it has one.
     pub async fn delete_stream(&self, account: &str, name: &str) -> Result<(), Error> {
         self.delete(account, name, None).await
     }
@@ -160,14 +160,14 @@ impl Streams {
         if let Err(error) = &deleted {
             let error = error.clone();
             match (&stream, &self.peers) {
-                // Whether it is gone is known from the names.
+                // The outcome may be unknown, so restore the routes from the current metadata.
                 (Some(_), Some(_)) => self.follow_now(placed.id),
                 (Some(stream), None) => self.announce_config(stream, Some(&placed.config)),
                 (None, _) => {}
             }
             return Err(error);
         }
-        // The name is gone; what is left of the data would be removed by a restart, or by whoever leads its group.
+        // The record is deleted. If removing the data fails, a restart or the group's leader removes it later.
         let door = match deleted {
             Ok(placed) => self
                 .lanes
@@ -187,7 +187,7 @@ impl Streams {
             removed => removed?,
         }
         if let Some(lane) = self.lanes.get(placed.group) {
-            // Who is answered may use the room.
+            // Update usage before responding, so that the client can reuse the space at once.
             lane.machine.with(|view| self.registry.count(view));
         }
         if let Some(stream) = stream {
@@ -204,12 +204,12 @@ impl Streams {
         Ok(())
     }
 
-    /// Removes messages; how many.
+    /// Purges messages, and returns how many were removed.
     pub async fn purge(&self, account: &str, name: &str, purge: PurgeOptions) -> Result<u64, Error> {
         let (placed, lane) = self.locate_arrived(account, name).await?;
         let mut below_seq = purge.below_seq;
         if below_seq == 0 && purge.keep == 0 && purge.filter.is_some() {
-            // It takes several steps, and what comes meanwhile stays.
+            // A filtered purge takes several steps. Bound it, so that messages published meanwhile stay.
             let last_seq = |view: &mut View| view.stream(placed.id).map_or(0, |stream| stream.last_seq);
             below_seq = lane.machine.with(last_seq) + 1;
         }
@@ -222,7 +222,6 @@ impl Streams {
         self.remove(&lane, placed.id, &command).await
     }
 
-    /// Removes one message.
     #[crate::boxed]
     pub async fn delete_message(
         &self,
@@ -255,7 +254,7 @@ impl Streams {
             _ => None,
         };
         let removed = self.by_steps(id, command).await?;
-        // Who is answered may use the room.
+        // Update usage before responding, so that the client can reuse the space at once.
         lane.machine.with(|view| self.registry.count(view));
         lane.desk.run(move |engine| match deleted {
             Some(seq) => engine.deleted(id, seq),
@@ -264,7 +263,7 @@ impl Streams {
         Ok(removed)
     }
 
-    /// Some streams, wherever they are. Those that nobody answers for now are left out.
+    /// Fetches the info of streams from their leaders, omitting those whose leader is unavailable.
     pub async fn infos(&self, ids: &[StreamId]) -> Vec<StreamInfo> {
         let placed: Vec<_> = self
             .meta
@@ -286,25 +285,25 @@ impl Streams {
         Ok(StreamInfo { cluster, ..info })
     }
 
-    /// What a stream captures, as far as this node has heard; `None`: there is none.
+    /// Returns a stream's subjects from the local metadata, or `None` if it is unknown.
     pub fn subjects(&self, account: &str, stream: &str) -> Option<Vec<Box<str>>> {
         let placed = self.meta.with(|names| names.find(account, stream));
         placed.map(|placed| placed.config.subjects.clone())
     }
 
-    /// What users attached to a stream, as far as this node has heard; `None`: there is none.
+    /// Returns a stream's user-defined metadata as known locally, or `None` if the stream is unknown.
     pub fn metadata(&self, account: &str, stream: &str) -> Option<Metadata> {
         let placed = self.meta.with(|names| names.find(account, stream));
         placed.map(|placed| placed.config.metadata.clone())
     }
 
-    /// How a stream is configured, as far as this node has heard; `None`: there is none.
+    /// Returns a stream's configuration from the local metadata, or `None` if it is unknown.
     pub fn config(&self, account: &str, stream: &str) -> Option<Arc<StreamConfig>> {
         let placed = self.meta.with(|names| names.find(account, stream));
         placed.map(|placed| Arc::clone(&placed.config))
     }
 
-    /// The names of an account's streams, of those that capture something of `filter`.
+    /// Returns a page of the names of an account's streams whose subjects overlap `filter`.
     pub fn stream_names(
         &self,
         account: &str,
@@ -331,8 +330,8 @@ impl Streams {
         })
     }
 
-    /// What an account uses on all nodes, each replica counted, and what it may use. Streams that nobody answers for now are
-    /// left out.
+    /// Returns an account's limits and cluster-wide usage, counting every replica. Streams whose leader is unavailable are not
+    /// counted.
     pub async fn account_info_of_all(&self, account: &str) -> AccountInfo {
         let mut info = self.account_info(account);
         if self.peers.is_none() {
@@ -351,7 +350,7 @@ impl Streams {
         info
     }
 
-    /// What an account uses on this node, and what it may use.
+    /// Returns an account's limits and its usage on this node.
     pub fn account_info(&self, account: &str) -> AccountInfo {
         let mut info = AccountInfo::default();
         for placed in self.placed_of(account, None) {
@@ -363,7 +362,7 @@ impl Streams {
             }
             if let Some(lane) = self.lane_of(&placed) {
                 info.consumers += lane.machine.with(|view| {
-                    // What was stored and answered a moment ago counts.
+                    // Include writes that were acknowledged but not yet counted.
                     self.registry.count(view);
                     let stream = view.stream(placed.id);
                     stream.map_or(0, |stream| stream.consumers().len())
@@ -377,7 +376,6 @@ impl Streams {
         info
     }
 
-    /// The accounts that have streams.
     pub fn accounts(&self) -> Vec<Arc<str>> {
         self.meta.with(|names| names.accounts())
     }
@@ -401,7 +399,7 @@ impl Streams {
         self.describe_in(&lane, placed.id, options)
     }
 
-    /// What one of this node's replicas says of a stream.
+    /// Describes a stream from a local replica.
     pub(crate) fn describe_in(
         &self,
         lane: &Lane,
@@ -429,8 +427,9 @@ impl Streams {
         }
     }
 
-    /// What the stream reserves, each replica counted, fits into what the account and all nodes may have, of which each is
-    /// taken to have as much as this one. `had` was reserved before. A new stream without a limit needs some room at least.
+    /// Checks that the stream's `max_bytes`, times its replicas, fits the account's and the cluster's limits. Every node is
+    /// assumed to have this node's limit. `previous` is what the stream already reserves. A new stream without `max_bytes` needs
+    /// at least one byte.
     pub(crate) fn check_room(&self, account: &str, config: &StreamConfig, had: i64) -> Result<(), Error> {
         let limits = self.registry.usage(account).limits();
         let streams = self.meta.with(|names| names.count(account)) as i64;
@@ -481,7 +480,7 @@ impl Streams {
     }
 }
 
-/// A stream, but for where it is.
+/// Builds a stream's info, without the cluster information.
 fn described(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<StreamInfo, Error> {
     let state = summary(view, id)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
@@ -512,7 +511,7 @@ pub(crate) fn summary(view: &mut View, id: StreamId) -> Result<StreamSummary, Er
     Ok(StreamSummary {
         msgs: stream.msgs,
         bytes: stream.bytes,
-        // Nothing was ever there.
+        // A stream that never had a message reports 0.
         first_seq: if stream.last_seq == 0 { 0 } else { first_seq },
         first_ts_ns: first.map_or(0, |first| first.timestamp_ns),
         last_seq: stream.last_seq,
@@ -543,7 +542,7 @@ fn subjects(
     })
 }
 
-/// A part of a list.
+/// Returns one page of a list, mapping each item.
 pub(crate) fn page<T, R>(all: Vec<T>, offset: usize, limit: usize, show: impl Fn(T) -> R) -> Page<R> {
     let total = all.len();
     let offset = offset.min(total);

@@ -1,4 +1,4 @@
-//! What this node knows, for administration. Nothing here needs a quorum.
+//! Local queries for administration. None of them needs a quorum.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::meta::{NodeState, Placed};
 use crate::types::{ConsumerInfo, StreamInfo};
 use crate::{Streams, from_storage};
 
-/// Streams or subjects that are read under one lock.
+/// Streams or subjects read per lock acquisition.
 const STEP: usize = 2_048;
 
 /// Subjects with their first and last sequences, and the cursor of the next page.
@@ -22,7 +22,7 @@ type SubjectPage = (Vec<(Box<[u8]>, RangeInclusive<u64>)>, Option<Vec<u8>>);
 #[derive(Clone, Debug, Default)]
 pub struct RosterNode {
     pub id: u64,
-    /// The address, for a node that is not a member.
+    /// For a node that is not a member, this is its address.
     pub name: String,
     pub address: String,
     pub zone: Option<String>,
@@ -50,7 +50,7 @@ impl Definition {
 }
 
 impl Streams {
-    /// This node, all members, and the other connected nodes.
+    /// Lists this node, all members, and the other connected nodes.
     pub fn roster(&self) -> Vec<RosterNode> {
         let own = RosterNode {
             id: self.node_id(),
@@ -124,7 +124,7 @@ impl Streams {
         }
     }
 
-    /// Visits the account's streams that this node leads. `visit` holds up their group, and must be quick.
+    /// Visits the account's streams that this node leads. `visit` blocks their group, and must be quick.
     pub fn visit_led(&self, account: &str, mut visit: impl FnMut(&StreamState)) {
         for lane in self
             .lanes
@@ -140,7 +140,7 @@ impl Streams {
         }
     }
 
-    /// Those of the streams that this node leads.
+    /// Describes those of the streams that this node leads.
     pub fn describe_led(&self, ids: impl Iterator<Item = StreamId>) -> Vec<(StreamId, StreamInfo)> {
         let led = ids.filter(|id| {
             self.by_id(*id)
@@ -149,7 +149,7 @@ impl Streams {
         self.describe_here(&led.collect::<Vec<_>>())
     }
 
-    /// Like [`consumers_now`](Self::consumers_now), for one consumer.
+    /// Like [`local_consumer_list`](Self::local_consumer_list), for one consumer.
     #[crate::boxed]
     pub async fn consumer_now(&self, stream: StreamId, name: &str) -> Option<ConsumerInfo> {
         let lane = self.lanes.get(self.by_id(stream)?.group())?;
@@ -199,7 +199,7 @@ impl Streams {
         Ok((subjects, next.map_err(from_storage)?))
     }
 
-    /// Those of `seqs` that the local replica has removed, and how many messages it has below `end` at the same moment.
+    /// Returns which of `seqs` the local replica has removed, and how many messages it has below `end` at the same moment.
     #[crate::boxed]
     pub async fn removed_among(
         &self,

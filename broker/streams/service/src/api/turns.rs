@@ -1,14 +1,14 @@
-//! One change at a time for each name.
+//! Serializes changes to a stream, by name.
 
 use std::hash::BuildHasher;
 
 use foldhash::fast::FixedState;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Names are told apart by a hash of so many values.
+/// Number of locks that names are hashed to.
 const PLACES: usize = 64;
 
-/// Turns of those who change streams and consumers.
+/// Async locks for stream and consumer changes, striped by account and stream name.
 pub(crate) struct Turns(Vec<Semaphore>);
 
 impl Turns {
@@ -16,10 +16,10 @@ impl Turns {
         Self((0..PLACES).map(|_| Semaphore::new(1)).collect())
     }
 
-    /// Waits until nobody else changes what has this name. The turn ends when the permit is dropped.
+    /// Locks a stream's stripe until the permit is dropped.
     pub(crate) async fn of(&self, account: &str, stream: &str) -> Option<SemaphorePermit<'_>> {
         let place = FixedState::default().hash_one((account, stream)) as usize % PLACES;
-        // Nobody closes it.
+        // The semaphore is never closed.
         self.0[place].acquire().await.ok()
     }
 }

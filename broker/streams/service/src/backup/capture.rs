@@ -189,7 +189,7 @@ impl Capture {
     }
 }
 
-/// Some commands from `cursor` on, and where to continue.
+/// Returns the next commands from `cursor`, and the cursor to continue at.
 fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Option<Cursor>), Error> {
     let leaving = Leaving {
         stream: StreamId(cursor.stream),

@@ -30,9 +30,9 @@ pub struct Backup {
     remaining: VecDeque<Arc<Placed>>,
     states: HashMap<u64, StreamState>,
     with_consumers: bool,
-    /// Within the first remaining stream.
+    /// Read position within the first remaining stream.
     cursor: Option<Cursor>,
-    /// `None` after the end.
+    /// `None` once the archive is complete.
     encoder: Option<Encoder>,
 }
 
@@ -293,7 +293,7 @@ impl Backup {
     }
 }
 
-/// A stream that was being created: it has a name, but its group does not have it yet.
+/// Archives a stream that was still being created as empty: it has a metadata record, but no data in its group yet.
 fn write_empty(encoder: &mut Encoder, placed: &Placed) {
     let (first_seq, config) = (
         placed.config.first_seq.clamp(1, MAX_SEQ),
@@ -330,7 +330,7 @@ impl Drop for Backup {
     fn drop(&mut self) {
         for node in self.holders.values().copied().collect::<BTreeSet<_>>() {
             let (streams, id) = (Arc::clone(&self.operation.streams), self.operation.id);
-            // A node that misses this notices by itself.
+            // A node that misses the release finds out by polling the coordinator.
             self.operation.runtime.spawn(async move {
                 streams
                     .backups

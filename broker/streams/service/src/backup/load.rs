@@ -30,7 +30,7 @@ const MAX_BATCH_MESSAGES: u32 = 1 << 24;
 /// A stream's last timestamp advances the clock of its group, which other accounts share.
 const MAX_CLOCK_SKEW_NS: u64 = 10_000_000_000;
 
-/// What the client of a restore may store.
+/// The permission checks for the client that runs a restore.
 pub trait Permissions: Sync {
     /// For a cluster restore.
     fn allows_account(&self, account: &str) -> bool;
@@ -244,7 +244,7 @@ impl Loader {
         Ok(row)
     }
 
-    /// Accounts for deleted sequences. The next command skips those that are left.
+    /// Accounts for deleted sequences up to `seq`. Large gaps are proposed in steps; the next command skips the remainder.
     async fn skip_to(&mut self, seq: u64) -> Result<(), BackupError> {
         self.gap += seq - self.last_seq;
         self.require(
@@ -343,7 +343,7 @@ impl Loader {
         }
     }
 
-    /// A stream counts as used only once it is complete.
+    /// Includes the bytes loaded so far, because a stream counts towards usage only once it is complete.
     fn check_quota(&self) -> Result<(), Error> {
         let (registry, storage) = (&self.streams.registry, self.placed.config.storage);
         if registry
@@ -378,7 +378,7 @@ impl Loader {
     }
 }
 
-/// Leaves no position beyond the data, except a start sequence that the consumer still waits for.
+/// Clamps a consumer's positions to the restored data, except for a start sequence that it still waits for.
 fn clamp(row: &mut ConsumerRow, last_seq: u64) {
     let limit = last_seq.max(row.config.opt_start_seq.saturating_sub(1));
     row.delivered.stream = row.delivered.stream.min(limit);

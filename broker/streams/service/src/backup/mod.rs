@@ -1,4 +1,4 @@
-//! Online backup and restore. The node that a client asks coordinates; the README describes the protocol.
+//! Online backup and restore, coordinated by the client's node. The README describes the protocol.
 
 mod capture;
 mod create;
@@ -219,7 +219,7 @@ impl Backups {
                 "the cluster has had queues, topics or internal streams since it started: restart all nodes first",
             ));
         }
-        // Leaders soon remove what an earlier attempt left.
+        // Retryable: leaders soon remove the data of an earlier attempt.
         match self.lanes.any(|lane| {
             lane.leads()
                 && lane

@@ -28,9 +28,9 @@ pub struct Restore {
 }
 
 pub struct Restored {
-    /// If a single stream was restored.
+    /// Set if a single stream was restored.
     pub stream: Option<StreamInfo>,
-    /// What had to change to fit this cluster.
+    /// Settings that had to change to fit this cluster.
     pub warnings: Vec<String>,
 }
 
@@ -72,7 +72,8 @@ impl Backups {
         Restore::start(&service, None).await
     }
 
-    /// Discards restores into `group` whose coordinator is gone. Their data is then removed like any without a name.
+    /// Discards restores into `group` whose coordinator is gone. Reconciliation then removes their data, which has no metadata
+    /// record.
     #[crate::boxed]
     pub(crate) async fn discard_abandoned_restores(&self, group: u32) {
         let owners: BTreeSet<_> = self.meta.with(|names| {
@@ -385,7 +386,7 @@ impl Drop for Staging {
             std::mem::take(&mut self.staged),
         );
         if !staged.is_empty() {
-            // If this fails, reconciliation does it.
+            // If this fails, reconciliation cleans up later.
             self.operation.runtime.spawn(async move {
                 streams
                     .backups

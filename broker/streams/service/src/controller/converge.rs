@@ -1,4 +1,4 @@
-//! Who leads a group sees to it that its members are those of its record: one safe step at each look.
+//! Each leader converges its group's Raft membership on the recorded members, one safe step per controller pass.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::step::{Reach, Step};
 use crate::meta::{GroupRecord, MetaCommand};
 use crate::replicas::lane::Lane;
 
-/// What a step is decided by.
+/// The inputs for choosing the next membership step.
 struct Look<'a, C, N> {
     target: &'a BTreeSet<u64>,
     members: &'a Membership,
@@ -18,11 +18,11 @@ struct Look<'a, C, N> {
 }
 
 impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
-    /// The next step; `None`: all is as it should be, or nothing can be done now.
+    /// Returns the next step, or `None` if the group has converged or nothing is possible now.
     fn step(&self) -> Option<Step> {
         let (members, target) = (self.members, self.target);
         if members.is_changing {
-            // It goes through, or it would have to be taken back in the same way.
+            // Complete the joint configuration first. Reverting it would need the same quorums.
             return Some(Step::SetVoters(members.coming.clone()));
         }
         let mut missing = target.iter().filter(|id| !members.addresses.contains_key(*id));
@@ -39,7 +39,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
         (!left_over.is_empty()).then_some(Step::Drop(left_over))
     }
 
-    /// All that are to be members can be.
+    /// Chooses the step that switches voters, once all target members are ready.
     fn replace(&self) -> Option<Step> {
         let mut voters = self.target.clone();
         if !voters.contains(&self.reach.own) {
@@ -47,7 +47,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
             if let Some(heir) = heirs.find(|id| self.reach.is_able(**id)) {
                 return Some(Step::HandOver(*heir));
             }
-            // One of them takes over when it is a voter; it ends the change.
+            // Stay a voter for now. A new voter then takes over leadership and completes the change.
             voters.insert(self.reach.own);
         }
         let is_safe = self.reach.has_majority(&voters) && self.reach.has_majority(&self.members.voters);
@@ -56,7 +56,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
 }
 
 impl Controller {
-    /// One step for each group that this node leads, and that is not as its record says.
+    /// Takes one step for each group that this node leads and that does not match its record.
     pub(super) async fn converge(&self) {
         let lanes = self.lanes.all();
         let leading = lanes.iter().filter(|lane| lane.leads());
@@ -85,7 +85,7 @@ impl Controller {
         look.step()
     }
 
-    /// All changes that were acknowledged are known here: an older record would undo what a newer one wants.
+    /// Must follow a metadata read barrier: acting on a stale record would undo a newer change.
     async fn converge_lane(&self, lane: &Lane) {
         let number = lane.number();
         let record = self.meta.with_members(|members| members.group(number).cloned());
@@ -99,7 +99,8 @@ impl Controller {
         }
     }
 
-    /// A memory group begins anew when all of its voters have started again, which are others than in the beginning.
+    /// Records a memory group's current members as its founders. The group is bootstrapped again after all its voters have
+    /// restarted, and they may differ from the original ones.
     async fn note_founders(&self, record: &GroupRecord, members: &Membership) {
         if !begins_otherwise(record, members) {
             return;
@@ -128,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    /// A group that does what it is told at once, as it is seen by whoever leads it.
+    /// A model group, as its leader sees it, that applies each step at once.
     struct Group {
         members: Membership,
         leader: u64,
@@ -242,8 +243,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the old and the new members, whoever leads and whichever minority is down: the group gets there if it
-        /// can, and never gives up a quorum on the way.
+        /// For any old and new members, leader and minority outage, the group converges if it can, and never loses its quorum.
         #[test]
         fn a_group_becomes_what_its_record_says(
             old in proptest::collection::btree_set(0_u64..8, 1..6),

@@ -1,8 +1,7 @@
-//! A node that was alone and becomes the first one of a cluster.
+//! Turns a standalone node into the first node of a cluster.
 //!
-//! It keeps its number and its groups: the group of names goes on with it as its only voter, to which the others are added,
-//! and its data groups are those of a node of a cluster that streams with one replica live in. From there streams are
-//! moved like all others.
+//! The node keeps its ID and its groups. It is the only voter of the metadata group until others join, and its data groups
+//! become ordinary single-replica groups. Their streams are then moved like any others.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -12,13 +11,12 @@ use mainstem_storage::Kept;
 use crate::Streams;
 use crate::meta::{GroupRecord, MetaCommand};
 
-/// The number of a node that is alone, see raft's `Options`.
+/// The ID of a standalone node, as in the defaults of `mainstem_raft::Options`.
 pub(super) const ALONE: u64 = 1;
 
-/// Time between two tries.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Has the names know the groups that the node had while it was alone.
+/// Creates metadata records for the groups that this node had while standalone.
 pub(super) async fn adopt_groups(streams: Weak<Streams>, groups: Vec<(u32, Kept)>) {
     for (id, kept) in groups {
         loop {
@@ -27,7 +25,7 @@ pub(super) async fn adopt_groups(streams: Weak<Streams>, groups: Vec<(u32, Kept)
                 break;
             }
             let record = GroupRecord::new(id, kept, [ALONE].into());
-            // Whether it worked shows in the names.
+            // The next iteration checks whether the record exists.
             let _ = streams.change_names(&MetaCommand::AddGroup(record)).await;
             drop(streams);
             tokio::time::sleep(AGAIN).await;

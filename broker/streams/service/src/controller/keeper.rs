@@ -1,5 +1,4 @@
-//! What the node that leads the group of names does about nodes: it moves groups away from those that are to leave, to those
-//! that are there.
+//! Replica reassignment by the metadata leader: moves groups off departing nodes, and repairs under-replicated ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +13,10 @@ use crate::error::Error;
 use crate::meta::{GroupRecord, Members, MetaCommand, NodeRecord, NodeState};
 use crate::peers::{Answered, Led, Question};
 
-/// How long a node may take to say which groups it leads.
+/// Timeout for a node's report on the groups it leads.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// What is known of the cluster.
+/// The cluster state collected from all nodes.
 pub(crate) struct Seen {
     pub(crate) led: BTreeMap<u32, Led>,
     pub(crate) connected: BTreeSet<u64>,
@@ -36,7 +35,7 @@ impl Seen {
 }
 
 impl Controller {
-    /// Gives groups other members where that is needed; `true`: something changed, or is about to.
+    /// Reassigns replicas where needed. Returns whether any reassignment was started.
     pub(super) async fn look_after_members(&self) -> Result<bool, Error> {
         if !self.is_unsettled() {
             return Ok(false);
@@ -85,8 +84,8 @@ impl Controller {
         Ok(())
     }
 
-    /// A node that can not be reached, while another one of its name is there at its address, is gone: its folder was lost,
-    /// or set aside.
+    /// Removes each unreachable node whose name and address now belong to a connected one. Its data directory was lost or
+    /// quarantined.
     pub(super) async fn replace_nodes(&self) -> Result<(), Error> {
         let Some(peers) = &self.peers else { return Ok(()) };
         let is_connected = |id: u64| id == peers.node_id() || peers.is_connected(id);
@@ -121,7 +120,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Names of the streams that only one node has.
+    /// Describes the streams whose only replica is on `node`.
     fn only_on(&self, node: u64) -> Vec<String> {
         let groups: BTreeSet<u32> = self.meta.with_members(|members| {
             let alone = members.groups().filter(|group| group.members == [node].into());
@@ -134,7 +133,7 @@ impl Controller {
         })
     }
 
-    /// Some node is to leave, or some group has not the members that it should have.
+    /// Whether a node is departing, or a group lacks members.
     fn is_unsettled(&self) -> bool {
         self.meta.with_members(|members| {
             let is_short = |group: &GroupRecord| {
@@ -145,7 +144,7 @@ impl Controller {
         })
     }
 
-    /// Asks all nodes which groups they lead, and with whom.
+    /// Asks all connected nodes for the membership of the groups they lead.
     pub(super) async fn look_around(&self) -> Seen {
         let mut seen = Seen {
             led: self.led().into_iter().map(|led| (led.group, led)).collect(),
@@ -168,7 +167,7 @@ impl Controller {
         seen
     }
 
-    /// Asks all nodes which groups they lead, for those of which this node has no replica.
+    /// Asks all connected nodes which groups they lead, and caches the leaders of groups without a local replica.
     pub(super) async fn look_for_leaders(&self) {
         let is_elsewhere = |group: u32| self.lanes.get(group).is_none();
         let Some(peers) = &self.peers else { return };
@@ -189,7 +188,7 @@ impl Controller {
         futures_util::future::join_all(asked).await;
     }
 
-    /// The groups that hold streams, or are about to: some are on their way there.
+    /// Returns the groups that hold streams, or are the target of a move or restore.
     fn used_groups(&self) -> BTreeSet<u32> {
         self.meta.with(|names| {
             let groups = names
@@ -200,7 +199,7 @@ impl Controller {
         })
     }
 
-    /// The groups that this node leads.
+    /// Reports on the groups that this node leads.
     pub(crate) fn led(&self) -> Vec<Led> {
         let lanes = self.lanes.all();
         let leading = lanes.iter().filter(|lane| lane.leads());
@@ -238,8 +237,7 @@ impl Controller {
         self.change_names(&command).await.map(drop)
     }
 
-    /// Nodes that were to leave, and have nothing left, are gone. One without whose vote the names have no majority is needed
-    /// until another one has its place.
+    /// Removes leaving nodes that have no replicas left. One that the metadata quorum depends on stays until it is replaced.
     async fn let_go(&self, seen: &Seen) -> Result<(), Error> {
         let names = self.meta_group.members();
         if !names.is_committed || names.is_changing {
@@ -248,7 +246,7 @@ impl Controller {
         let is_needed = |id: &u64| names.voters.len() <= 2 && names.voters.contains(id);
         let empty: Vec<(u64, Box<str>)> = self.meta.with_members(|members| {
             let view = seen.view(members);
-            // A group that nobody leads may count it all the same.
+            // A leaderless group cannot report its members, which may still include the node.
             let is_lost = |group: &GroupRecord| !group.members.iter().any(|id| members.is_there(*id));
             let mut silent = members.groups().filter(|group| !seen.led.contains_key(&group.id));
             if silent.any(|group| !is_lost(group)) {
@@ -271,8 +269,8 @@ impl Controller {
     }
 }
 
-/// Who may begin the group when it has these members. Who comes back has given up what it had, and would begin the group a second
-/// time, beside the one that there is. Of a memory group, whoever leads it notes them.
+/// Returns the nodes that may bootstrap the group once its members are `to`. A returning member is excluded: it has discarded
+/// its replica, and would bootstrap a second instance. A memory group's leader maintains its founders itself.
 fn founders(from: &GroupRecord, to: &BTreeSet<u64>) -> BTreeSet<u64> {
     let comes_back = |id: &u64| to.contains(id) && !from.members.contains(id);
     let may_begin = |id: &&u64| from.kept == Kept::Memory || !comes_back(id);

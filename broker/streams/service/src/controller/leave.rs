@@ -1,4 +1,4 @@
-//! Stopping a node without anybody noticing: it waits until the others can go on alone.
+//! Graceful shutdown: waits until every group can keep its quorum without this node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,13 +7,12 @@ use mainstem_raft::Group;
 
 use super::Controller;
 
-/// Time between two looks.
 const LOOK: Duration = Duration::from_millis(100);
 
 impl Controller {
-    /// Returns when every group of which this node is a voter has a quorum without it; at once for groups of so few voters
-    /// that they never have. A voter counts if it is connected and, where this node leads and knows, has nearly all of the
-    /// log. Whoever waits for this should not wait for ever: nodes may be down for good.
+    /// Waits until every group in which this node votes has a quorum without it, ignoring groups too small ever to have one. A
+    /// voter counts if it is connected and, where this node leads, caught up. Callers need a timeout, since nodes may be down
+    /// permanently.
     pub async fn can_do_without(&self) {
         let Ok(service) = self.service() else { return };
         let mut told = false;
@@ -34,12 +33,12 @@ impl Controller {
         }
     }
 
-    /// The group would stand still without this node.
+    /// Whether the group would lose its quorum without this node.
     fn is_needed(&self, group: &Group) -> bool {
         let Some(reach) = self.reach(group) else {
             return false;
         };
-        // Who does not lead does not know who is near.
+        // Only the leader knows which voters are caught up.
         let leads = group.is_leader();
         let is_able = |id: u64| (reach.is_connected)(id) && (!leads || (reach.is_near)(id));
         stands_still(&group.members().voters, reach.own, is_able)

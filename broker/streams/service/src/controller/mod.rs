@@ -1,4 +1,4 @@
-//! Which nodes hold which group: who is part of the cluster, which groups there are, who leads them. Fronts never meet this.
+//! The cluster controller: node membership, the set of data groups, and their replicas and leaders. Frontends never use it.
 
 mod balance;
 mod converge;
@@ -34,28 +34,28 @@ use crate::proposer::{Leader, Way};
 use crate::replicas::lanes::Lanes;
 use crate::service::start::Cluster;
 
-/// Time between two looks at what the cluster should be like.
+/// Interval between controller passes.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Time between two looks at who leads while this node is new: groups are led where they stay before most clients come.
+/// Interval between leader balancing passes just after startup, so that leadership settles before most clients connect.
 const LEADERS_LOOK: Duration = Duration::from_millis(100);
 
-/// Time between two tries of a node to become part of the cluster.
+/// Interval between attempts to join the cluster.
 const ANNOUNCE: Duration = Duration::from_millis(250);
 
-/// Time between two tries when it is part of the cluster, as far as it knows.
+/// Interval between announcements once the node has joined.
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(5);
 
-/// A node that lacks no more entries than this can take the lead without holding publishers up.
+/// Maximum lag, in entries, at which a follower can take over leadership without stalling publishers.
 pub(crate) const NEAR_ENTRIES: u64 = 64;
 
-/// How long a node that stops waits for others to take its groups over.
+/// Time that a stopping node waits for its leadership transfers.
 const HAND_OVER: Duration = Duration::from_secs(2);
 
-/// Time after which a group is offered again that was not taken over.
+/// Delay before retrying a failed leadership transfer for balancing.
 const HAND_OVER_PAUSE: Duration = Duration::from_secs(30);
 
-/// For this long after its start a node counts as new. Joining takes less than a second, unless machines are busy.
+/// Time after startup during which a node counts as new. Joining takes less than a second unless the hosts are overloaded.
 const JOINING: Duration = Duration::from_secs(10);
 
 /// Manages the cluster's membership, the placement of replicas and streams, and the balance of leaders. Every node runs one; only the
@@ -70,13 +70,12 @@ pub struct Controller {
     /// `None` on a standalone node.
     peers: Option<Arc<Peers>>,
     pub(crate) pending: Pending,
-    /// Groups that were handed over on request.
+    /// Groups whose leadership is pinned after a requested transfer.
     held: Held,
-    /// When the node began.
     began: Instant,
-    /// The others know of a later start of this node.
+    /// Peers know of a later start of this node than its data directory records.
     is_rolled_back: AtomicBool,
-    /// Those that follow the cluster: they end first.
+    /// Background tasks that track the cluster. They are aborted first at shutdown.
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -132,7 +131,7 @@ impl Controller {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             task.abort();
-            // It ends where it waits for something.
+            // The task stops at its next await point.
             let _ = task.await;
         }
     }
@@ -154,17 +153,17 @@ impl Controller {
         self.peers.as_ref().map_or(0, |peers| peers.node_id())
     }
 
-    /// The node has begun a moment ago: it, or others, may be about to become part of the cluster.
+    /// Whether this node started so recently that it or its peers may still be joining the cluster.
     pub(crate) fn is_young(&self) -> bool {
         self.began.elapsed() < JOINING
     }
 
-    /// The folder is an older one than the cluster has known of this node: it must not take part.
+    /// Whether the data directory is older than the cluster last knew it. Such a node must not participate.
     pub fn is_rolled_back(&self) -> bool {
         self.is_rolled_back.load(Ordering::Relaxed)
     }
 
-    /// The nodes of the cluster, and where they are.
+    /// Returns the address of each cluster node.
     pub(crate) fn nodes(&self) -> BTreeMap<u64, String> {
         self.meta.with_members(|members| {
             let node = |node: &Arc<NodeRecord>| (node.id, node.address.to_string());
@@ -172,13 +171,13 @@ impl Controller {
         })
     }
 
-    /// The groups that there should be, as far as they are not there yet.
+    /// Returns the groups that should exist but do not yet.
     fn missing_groups(&self, groups_per_node: usize) -> Vec<plan::Wanted> {
         self.meta
             .with_members(|members| plan::missing(members, groups_per_node))
     }
 
-    /// Another node wants to be part of the cluster. This node leads the group of names, or says that it does not.
+    /// Handles a node's join request. Only the metadata leader can accept it.
     pub(crate) async fn take_in(&self, node: NodeRecord) -> Answered<u64> {
         if self.meta_way.leader() != Leader::Here {
             return Answered::NotLeader;
@@ -201,7 +200,7 @@ impl Controller {
         }
     }
 
-    /// Announces this node; `true`: it was removed.
+    /// Announces this node to the metadata leader. Returns true if it was refused because it has been removed.
     async fn is_refused(&self, own: &NodeRecord) -> bool {
         let Some(peers) = &self.peers else { return false };
         let mut answered = self.take_in(own.clone()).await;
@@ -214,7 +213,7 @@ impl Controller {
         answered == Answered::Refused(Error::NodeGone)
     }
 
-    /// Tells the cluster which start of this node this is; `true`: that is known, or refused for good.
+    /// Records this start of the node in the metadata group. Returns true if it was recorded or permanently refused.
     async fn tell_start(&self, node: u64, start: Start) -> bool {
         match self.change_names(&MetaCommand::Started { node, start }).await {
             Ok(_) => true,
@@ -226,8 +225,8 @@ impl Controller {
         }
     }
 
-    /// One look at the cluster, where this node leads the group of names: who votes there, which groups get other members,
-    /// which are missing, and which streams are not where they belong.
+    /// Runs one controller pass on the metadata leader: adjusts the metadata voters, reassigns replicas, creates missing groups
+    /// and moves misplaced streams.
     async fn look_after(&self, groups_per_node: usize, moves: &mut Beginnings) -> Result<(), Error> {
         if self.meta_way.leader() != Leader::Here {
             return Ok(());
@@ -251,14 +250,13 @@ impl Controller {
         Ok(id)
     }
 
-    /// A group for a stream that fits into none.
+    /// Creates a group for a stream that fits no existing one.
     pub(crate) async fn add_group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
         self.add_group(crate::metadata::cluster::kept(config), self.nodes_for(config)?)
             .await
     }
 
-    /// Before the node stops: hands each group that it leads to a member that has nearly all of the log, so that nobody
-    /// waits for an election.
+    /// Transfers each group that this node leads to a caught-up voter, so that shutdown causes no elections.
     pub(crate) async fn hand_all_over(&self) {
         let Some(peers) = &self.peers else { return };
         let Ok(service) = self.service() else { return };
@@ -277,12 +275,12 @@ impl Controller {
                 tracing::debug!(group = group.id().0, to, %error, "leadership transfer failed");
             }
         });
-        // What is not handed over is elected by the others.
+        // Groups that are not transferred in time hold an election.
         let _ = tokio::time::timeout(HAND_OVER, futures_util::future::join_all(hand_over)).await;
     }
 
-    /// Hands groups to the nodes that should lead them: each to one of its members, in turn, if that has nearly all of the
-    /// log. `not_before`: groups that were not taken over are left alone for a while.
+    /// Transfers groups to their preferred leaders, chosen round-robin by group number, if those are caught up. `not_before`
+    /// delays the retry of failed transfers.
     async fn spread_leaders(&self, not_before: &mut BTreeMap<u32, Instant>) {
         let Some(peers) = &self.peers else { return };
         let lanes = self.lanes.all();
@@ -298,7 +296,7 @@ impl Controller {
                 let able = group.flat_map(|group| &group.members).copied();
                 able.filter(|id| members.is_active(*id)).collect()
             });
-            // While members change, nobody is handed what another one would be handed a moment later.
+            // Skip groups whose membership is changing: their preferred leader may change too.
             if !members.iter().all(|id| voters.contains(id)) {
                 continue;
             }
@@ -307,7 +305,7 @@ impl Controller {
             };
             let lag = lane.group.lag().get(preferred).copied().flatten();
             let is_near = lag.is_some_and(|lag| lag <= NEAR_ENTRIES);
-            // One that is slow to reach could not lead, and was replaced for that.
+            // Skip a node that responds too slowly to lead. It may have lost leadership for that reason.
             let is_able = is_near && lane.group.is_heard(*preferred) && lane.group.can_take_over(*preferred);
             if *preferred == peers.node_id() || !peers.is_connected(*preferred) || !is_able {
                 continue;
@@ -320,8 +318,8 @@ impl Controller {
     }
 }
 
-/// Asks one node after another until this one is known as it is, and again at times: it may have been removed while it was
-/// away, and nobody tells it anything any more.
+/// Announces this node until the cluster has its current record, and periodically afterwards. A node that was removed while
+/// offline has no other way to find out.
 async fn announce(streams: Weak<Streams>, own: NodeRecord, start: Start, mut is_started: bool) {
     let mut is_refused = false;
     loop {
@@ -346,8 +344,8 @@ async fn announce(streams: Weak<Streams>, own: NodeRecord, start: Start, mut is_
     }
 }
 
-/// Keeps knowing who leads the groups of which this node has no replica. Who pulls and acknowledges through it asks nobody,
-/// and would else be sent to a node that does not lead any more, or to none, for as long as nothing else is asked here.
+/// Periodically refreshes the cached leaders of groups without a local replica. Pulls and acknowledgements never trigger a
+/// lookup, so they would otherwise keep going to a former leader, or nowhere.
 async fn learn_leaders(streams: Weak<Streams>) {
     loop {
         let Some(now) = streams.upgrade() else { return };
@@ -357,7 +355,8 @@ async fn learn_leaders(streams: Weak<Streams>) {
     }
 }
 
-/// Looks after the cluster where this node leads the group of names, and after its own groups.
+/// The controller loop. It manages the cluster while this node is the metadata leader, and always the groups that this node
+/// leads.
 async fn steward(streams: Weak<Streams>, groups_per_node: usize) {
     let mut not_before = BTreeMap::new();
     let mut moves = Beginnings::default();
@@ -373,7 +372,7 @@ async fn steward(streams: Weak<Streams>, groups_per_node: usize) {
             let Some(now) = streams.upgrade() else { return };
             now.activate_if_founder().await;
             now.controller.spread_leaders(&mut not_before).await;
-            // Nodes that begin a cluster come one after the other: until all vote, the loss of one may leave no majority.
+            // Promote the nodes of a new cluster quickly: until all vote, losing one can cost the quorum.
             if now.controller.is_young() && now.meta_way.leader() == Leader::Here {
                 now.controller.look_after_names().await;
             }

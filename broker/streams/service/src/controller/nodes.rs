@@ -1,4 +1,4 @@
-//! What an operator does to nodes: draining and removing them, evening out what they have.
+//! Operator commands on nodes: listing, draining, removing and rebalancing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,46 +10,45 @@ use crate::command::StreamId;
 use crate::error::Error;
 use crate::meta::{GroupRecord, Members, MetaCommand, NodeState, Placed};
 
-/// Names of streams or groups that a refusal lists.
+/// Maximum stream or group names listed in an error.
 const LISTED: usize = 20;
 
-/// A node of the cluster, or one that was.
+/// The status of a current or former cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
     pub id: u64,
     pub name: Box<str>,
-    /// Where other nodes reach it.
+    /// The address for node-to-node traffic.
     pub address: Box<str>,
     pub tags: Vec<Box<str>>,
     pub zone: Option<Box<str>>,
     pub state: NodeState,
-    /// It can be reached from the node that was asked.
+    /// The node is reachable from the one that answers.
     pub is_connected: bool,
-    /// Groups that it has replicas of, or is to have.
+    /// Number of groups that have or are assigned a replica on the node.
     pub replicas: usize,
-    /// Where it is to be empty: streams whose replicas no other node can take now.
+    /// For a draining or leaving node, the streams whose replicas no other node can take now.
     pub stuck: Vec<String>,
-    /// It votes in the group of names.
+    /// The node votes in the metadata group.
     pub is_voter: bool,
-    /// The newest formats that it understands, as it said last.
+    /// The newest format version that the node last announced support for.
     pub level: u32,
 }
 
-/// What is to be done with a node.
+/// An operator's command for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeOrder {
-    /// It takes its part again.
+    /// Makes a draining or leaving node active again.
     Add,
-    /// What it has goes to others.
+    /// Moves the node's replicas to other nodes.
     Drain,
-    /// The same, and then it is no part of the cluster any more.
+    /// Drains the node, and then removes it from the cluster.
     Remove,
-    /// It can not be reached: it is no part of the cluster any more, at once, and what others have of its groups goes to
-    /// others. `accept_loss`: streams that it alone has are given up.
+    /// Removes an unreachable node at once; its replicas are rebuilt from the surviving ones. With `accept_loss`, streams that
+    /// only it holds are deleted.
     RemoveDead { accept_loss: bool },
 }
 
-/// Why nothing was done with a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
     #[error("node {0:?} not found")]
@@ -83,20 +82,20 @@ pub enum NodeError {
     Failed(#[from] Error),
 }
 
-/// One step of evening out.
+/// The result of one rebalancing step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evened {
-    /// Groups that are on their way.
+    /// Number of groups that were already being reassigned.
     pub moving: usize,
-    /// The group that was set on its way now.
+    /// The group whose reassignment this step started.
     pub began: Option<u32>,
 }
 
 impl Controller {
-    /// All nodes, also those that are gone while somebody misses them, in the order of their names.
+    /// Lists all nodes by name, including removed ones that are still assigned replicas.
     ///
     /// # Errors
-    /// [`Error::NotAvailable`]: no majority of nodes can be reached.
+    /// [`Error::NotAvailable`]: the metadata group has no quorum.
     pub async fn node_list(&self) -> Result<Vec<NodeInfo>, Error> {
         let service = self.service()?;
         self.refresh().await?;
@@ -129,11 +128,10 @@ impl Controller {
         Ok(nodes)
     }
 
-    /// Does something with a node, which is given by its name or number. To be asked of the node that leads the group of
-    /// names.
+    /// Executes a command for a node, given by name or ID. Call it on the metadata leader.
     ///
     /// # Errors
-    /// Nothing was changed, as far as is known.
+    /// Nothing changed, as far as this node knows.
     #[crate::boxed]
     pub async fn order(&self, node: &str, order: NodeOrder) -> Result<(), NodeError> {
         self.refresh().await?;
@@ -162,7 +160,7 @@ impl Controller {
         if state != NodeState::Active && !self.meta.with_members(has_other) {
             return Err(NodeError::NoOther);
         }
-        // Whoever asks again about a drain that is under way waits for it.
+        // Only a new drain is checked, so that repeating the request waits for one in progress.
         if state == NodeState::Draining && before != state {
             let stuck = self.stuck_on(id, state, &seen);
             if !stuck.is_empty() {
@@ -180,7 +178,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Streams whose replicas do not get away from a node in this state.
+    /// Describes the streams whose replicas could not leave the node if it were in `state`.
     fn stuck_on(&self, id: u64, state: NodeState, seen: &Seen) -> Vec<String> {
         let groups = self
             .meta
@@ -240,7 +238,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Streams of these groups, and what they are called.
+    /// Returns the ID and description of each stream in the groups that match `predicate`.
     fn held_by(&self, is_one: impl Fn(&Members, &GroupRecord) -> bool) -> Vec<(StreamId, String)> {
         let groups: BTreeSet<u32> = self.meta.with_members(|members| {
             let groups = members.groups().filter(|group| is_one(members, group));
@@ -252,11 +250,11 @@ impl Controller {
         })
     }
 
-    /// Sets the next group on its way that evens out what nodes have, if none is on its way. To be asked again until
-    /// nothing moves. To be asked of the node that leads the group of names.
+    /// Starts the next reassignment that evens out replica counts, unless one is in progress. Call it on the metadata leader,
+    /// repeatedly until nothing moves.
     ///
     /// # Errors
-    /// Nothing was changed, as far as is known.
+    /// Nothing changed, as far as this node knows.
     pub async fn even_out(&self) -> Result<Evened, Error> {
         self.refresh().await?;
         let seen = self.look_around().await;
@@ -274,10 +272,10 @@ impl Controller {
         Ok(Evened { moving, began })
     }
 
-    /// Moves the replica of a stream's group away from a node, and with it the other streams of that group.
+    /// Moves the replica of a stream's group off a node. The group's other streams move with it.
     ///
     /// # Errors
-    /// Nothing was changed, as far as is known.
+    /// Nothing changed, as far as this node knows.
     pub async fn remove_peer(&self, account: &str, stream: &str, node: &str) -> Result<(), NodeError> {
         let group = self.service()?.look_up(account, stream).await?.group();
         let id = match self.meta.with_members(|members| find(members, node)) {
@@ -295,7 +293,7 @@ impl Controller {
     }
 }
 
-/// The node with that name, or that number. One that is part of the cluster goes before one that was.
+/// Resolves a node name or ID. A current member takes precedence over a removed node of the same name.
 fn find(members: &Members, name: &str) -> Result<u64, NodeError> {
     if let Some(node) = name.parse().ok().and_then(|id| members.node(id)) {
         return Ok(node.id);
@@ -312,20 +310,20 @@ fn find(members: &Members, name: &str) -> Result<u64, NodeError> {
     }
 }
 
-/// Nobody has the group but a node.
+/// Whether the group's only replica is on node `id`.
 fn is_only_on(members: &Members, group: &GroupRecord, id: u64, seen: &Seen) -> bool {
     let is_other = |other: &u64| *other != id && members.is_there(*other);
     group.members.contains(&id) && !group.members.iter().any(is_other) && !seen.led.contains_key(&group.id)
 }
 
-/// A group of one node, which is there and does not lead it: the one that began it can not be reached, and has not handed over
-/// all.
+/// Whether a single-replica group was left unfinished while moving off its founder `id`: the assigned node is connected, but
+/// never became the leader.
 fn is_cut_off(group: &GroupRecord, id: u64, seen: &Seen) -> bool {
     let is_begun_there = group.members.len() == 1 && group.founders.contains(&id);
     is_begun_there && group.members.is_subset(&seen.connected) && !seen.led.contains_key(&group.id)
 }
 
-/// A group of several has a majority with the node, and none without it and those that can not be reached.
+/// Whether node `id` votes in a replicated group whose other connected voters are not a quorum.
 fn loses_majority(group: &GroupRecord, id: u64, seen: &Seen) -> bool {
     let voters = seen.led.get(&group.id).map_or(&group.members, |led| &led.voters);
     voters.len() > 1 && voters.contains(&id) && !is_majority(voters, id, &seen.connected)

@@ -1,4 +1,4 @@
-//! Which group a stream belongs to, and which streams are in one where they do not.
+//! Stream placement: picks the group for a new stream, and moves misplaced streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,19 +16,20 @@ use crate::meta::{GroupRecord, Members, MetaCommand, Names, Placed};
 use crate::metadata::cluster::{LEADER_PATIENCE, kept};
 use crate::service::HANDED_OVER;
 
-/// Streams that move at once at most.
+/// Maximum concurrent stream moves.
 const MOVES: usize = 4;
 
-/// Streams that are looked at for that at once.
+/// Maximum misplaced streams considered per controller pass.
 const TRIES: usize = 64;
 
-/// How long a stream is left alone whose move did not begin, or was given up.
+/// Delay before retrying a move that did not start or was aborted.
 const AGAIN: Duration = Duration::from_secs(20);
 
-/// The same after a successful move: long enough for the old group to drop its copy.
+/// Delay before a stream may move again after a successful move, so that the old group can drop its copy.
 const AFTER_MOVE: Duration = Duration::from_secs(3);
 
-/// The groups of streams that this node is creating. Without them, the partitions of a topic would all pick the same group.
+/// Counts, by group, the streams that this node is still creating. Without it, all partitions of a topic would pick the same
+/// group.
 #[derive(Default)]
 pub(crate) struct Pending(Mutex<BTreeMap<u32, i64>>);
 
@@ -56,15 +57,14 @@ impl Drop for Reservation<'_> {
     }
 }
 
-/// The group may hold a stream of this configuration, as far as its members go.
+/// Whether the group has the persistence mode, replica count and node tags that the stream needs.
 fn fits(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
     group.kept == kept(config)
         && group.replicas == replicas(config)
         && group.members.iter().all(|id| takes(members, *id, config))
 }
 
-/// The node may hold a replica of a stream of this configuration. Tags are compared as nats-server does, without regard to
-/// capitals.
+/// Whether the node has all the stream's placement tags. As in nats-server, tags are case-insensitive.
 fn takes(members: &Members, node: u64, config: &StreamConfig) -> bool {
     let Some(wanted) = config.placement.as_ref().map(|placement| &placement.tags) else {
         return true;
@@ -75,13 +75,13 @@ fn takes(members: &Members, node: u64, config: &StreamConfig) -> bool {
     })
 }
 
-/// Nodes that may hold a stream of this configuration.
+/// Returns the active nodes that satisfy the stream's placement tags.
 fn able(members: &Members, config: &StreamConfig) -> Vec<u64> {
     let ids = members.active().map(|node| node.id);
     ids.filter(|id| takes(members, *id, config)).collect()
 }
 
-/// No other nodes that may hold the stream are spread better over zones.
+/// Whether no other set of eligible nodes is spread better over zones.
 fn is_spread(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
     members.zone_excess(&group.members) == 0
         || !members.can_spread_better(&group.members, &able(members, config))
@@ -101,13 +101,13 @@ pub(super) fn pinned_groups(names: &Names) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Replicas that a stream wants.
+/// Returns the stream's configured replica count, at least 1.
 pub(crate) fn replicas(config: &StreamConfig) -> usize {
     usize::try_from(config.num_replicas.max(1)).unwrap_or(1)
 }
 
-/// The fitting group with the fewest streams, of those that most members of are up and stay. A stream that is to be alone
-/// takes an empty one, which is not the only one of its members.
+/// Picks the fitting group with the fewest offline or departing members, then with the fewest streams. A stream that wants a
+/// dedicated group gets an empty one, but never the first group of its member set.
 fn best(
     members: &Members,
     names: &Names,
@@ -118,7 +118,7 @@ fn best(
     let is_well = |id: &&u64| is_up(**id) && members.is_active(**id);
     let missing = |group: &GroupRecord| {
         let well = group.members.iter().filter(is_well).count();
-        // It may have one more for a while, when another one takes its place.
+        // Saturating: a group can briefly have an extra member during a replacement.
         group.replicas.saturating_sub(well)
     };
     let is_first = |group: &GroupRecord| {
@@ -143,8 +143,8 @@ fn best(
         .map(|group| group.id)
 }
 
-/// Streams in groups that do not fit them, and do not move yet. Where one is to be alone and is not, it goes and the others
-/// stay.
+/// Returns the streams whose group does not fit them and that are not moving yet. If a stream that wants a dedicated group
+/// shares one, it moves and the others stay.
 fn misplaced(names: &Names, members: &Members) -> Vec<Arc<Placed>> {
     let pinned = match members.all_have_zones() {
         true => pinned_groups(names),
@@ -163,7 +163,7 @@ fn misplaced(names: &Names, members: &Members) -> Vec<Arc<Placed>> {
     names.all().filter(is_misplaced).cloned().collect()
 }
 
-/// Moves that go on. Where a stream's group has no majority, its move may never end: that keeps no other stream where it is.
+/// Counts the moves that can progress. One whose source has no quorum may never end, and must not block others.
 fn under_way(names: &Names, members: &Members, is_up: impl Fn(u64) -> bool) -> usize {
     let has_majority = |group: &GroupRecord| {
         let up = group.members.iter().filter(|id| is_up(**id)).count();
@@ -176,13 +176,12 @@ fn under_way(names: &Names, members: &Members, is_up: impl Fn(u64) -> bool) -> u
     names.moving().filter(goes_on).count()
 }
 
-/// Moves of streams as whoever leads the group of names looks after them: when each stream may move again, and the
-/// number of its last attempt.
+/// The metadata leader's record of recent moves: when each stream may move again, and the number of its last attempt.
 #[derive(Default)]
 pub(crate) struct Beginnings(BTreeMap<StreamId, (Instant, u64)>);
 
 impl Controller {
-    /// The cluster's data group that a new stream belongs to.
+    /// Picks an existing data group of the cluster for a new stream.
     pub(super) fn group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
         let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
         self.check_cluster(config)?;
@@ -192,7 +191,7 @@ impl Controller {
             .ok_or(Error::NoSuitablePeers)
     }
 
-    /// The same, or a group that is added for it.
+    /// Like [`group_for`](Self::group_for), but creates a group if none fits.
     async fn any_group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
         match self.group_for(config) {
             Err(Error::NoSuitablePeers) => self.add_group_for(config).await,
@@ -200,7 +199,7 @@ impl Controller {
         }
     }
 
-    /// The group of a stream that is created now.
+    /// Picks or creates the group for a new stream, in a cluster or on a standalone node.
     pub(crate) async fn group_for_new(&self, config: &StreamConfig) -> Result<u32, Error> {
         if self.peers.is_none() {
             return Ok(self.service()?.standalone_group_for(config).await);
@@ -208,15 +207,14 @@ impl Controller {
         let until = Instant::now() + LEADER_PATIENCE;
         loop {
             match self.any_group_for(config).await {
-                // Somebody else added a group meanwhile, which may be good for this stream as well.
+                // Another request added a group concurrently, which may fit this stream too.
                 Err(Error::NotAvailable) if Instant::now() < until => tokio::time::sleep(HANDED_OVER).await,
                 group => return group,
             }
         }
     }
 
-    /// When a cluster begins, its nodes become members one after the other. While this one is new, who creates
-    /// or changes a stream for which there are not enough waits for others.
+    /// Shortly after startup, waits for enough nodes to place the stream. The nodes of a new cluster join one by one.
     pub(crate) async fn await_nodes(&self, config: &StreamConfig) {
         let until = Instant::now() + LEADER_PATIENCE;
         while self.is_young() && self.check_placement(config).is_err() && Instant::now() < until {
@@ -224,7 +222,7 @@ impl Controller {
         }
     }
 
-    /// Some group holds streams of this configuration, or one can be added.
+    /// Checks that there are enough eligible nodes for the stream.
     pub(crate) fn check_placement(&self, config: &StreamConfig) -> Result<(), Error> {
         match self.peers.is_none() {
             true => Ok(()),
@@ -232,7 +230,8 @@ impl Controller {
         }
     }
 
-    /// Nodes for a group of its own for a stream of this configuration: those with the fewest groups like it, across zones.
+    /// Picks the members of a new group for the stream: the eligible nodes with the fewest groups of its persistence mode,
+    /// spread over zones.
     pub(super) fn nodes_for(&self, config: &StreamConfig) -> Result<BTreeSet<u64>, Error> {
         self.check_cluster(config)?;
         let (wanted, kept) = (replicas(config), kept(config));
@@ -250,7 +249,7 @@ impl Controller {
         })
     }
 
-    /// There is one cluster, and that is the one that is wanted.
+    /// Checks that the stream's placement names no other cluster.
     fn check_cluster(&self, config: &StreamConfig) -> Result<(), Error> {
         let wanted = config
             .placement
@@ -263,7 +262,7 @@ impl Controller {
         }
     }
 
-    /// Has streams move that are in groups that do not fit them, a few at a time.
+    /// Starts moves for misplaced streams, up to [`MAX_CONCURRENT_MOVES`].
     pub(super) async fn begin_moves(&self, begun: &mut Beginnings) -> Result<(), Error> {
         let now = Instant::now();
         begun.0.retain(|id, (until, number)| {
@@ -293,7 +292,7 @@ impl Controller {
                 .0
                 .insert(placed.id, (Instant::now() + AGAIN, placed.moves.begun + 1));
             let to = match self.any_group_for(&placed.config).await {
-                // The nodes that it wants are gone: it stays, and others move.
+                // No suitable nodes remain. Leave this stream where it is, and continue with the others.
                 Err(Error::NoSuitablePeers) => {
                     tracing::debug!(
                         stream = &*placed.config.name,
@@ -320,7 +319,7 @@ mod tests {
     use crate::meta::totals::{DEDICATED, GROUP_KEY};
     use crate::meta::{Moves, NodeRecord};
 
-    /// Three nodes, each with a group of its own, and two groups of all; the groups have the numbers 16 to 20.
+    /// Three nodes with one single-replica group each, and two groups on all three. The groups are numbered 16 to 20.
     fn cluster() -> Members {
         let mut members = Members::default();
         for id in 1..=3_u64 {

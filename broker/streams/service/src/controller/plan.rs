@@ -1,4 +1,4 @@
-//! Which data groups a cluster should have. Pure.
+//! Computes the data groups that a cluster should have, without I/O.
 
 use std::collections::BTreeSet;
 
@@ -6,20 +6,21 @@ use mainstem_storage::Kept;
 
 use crate::meta::Members;
 
-/// A group that should be there.
+/// A group to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) kept: Kept,
     pub(crate) members: BTreeSet<u64>,
 }
 
-/// Replicas of the groups that are made ahead, besides one.
+/// Replica counts, other than 1, for which groups are created in advance.
 const REPLICAS: [usize; 2] = [3, 5];
 
-/// The groups that are missing: each node has one of its own for each way to keep a log. Of those that nodes share there are so
-/// many that every node can lead `groups_per_node` (one, where all five are a set), and as many as there are sets of
-/// neighbours on the ring of nodes that are kept in memory, and that are written later. They are of those sets; which members
-/// a group has later does not matter.
+/// Returns the groups to create. Each node gets one single-replica group per persistence mode.
+///
+/// Replicated groups are created on sets of neighbours in the ring of nodes. There are `groups_per_node` fsynced groups per node
+/// with three replicas, and one per node with five. Each set also gets a memory group and an async group. Existing groups count
+/// whatever their members are now.
 pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<Wanted> {
     let nodes = members.active_by_zone();
     let mut missing = Vec::new();
@@ -47,7 +48,8 @@ pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<Wanted> 
     missing
 }
 
-/// Sets of neighbours: each node begins one, and all nodes together are one. A neighbour whose zone is full is skipped.
+/// Returns the sets of `size` neighbours: one starting at each node, or a single one if it includes all nodes. A neighbour whose
+/// zone is full is skipped.
 fn ring(members: &Members, nodes: &[u64], size: usize) -> Vec<BTreeSet<u64>> {
     let begin = match nodes.len() {
         few if few < size => 0,
@@ -58,7 +60,7 @@ fn ring(members: &Members, nodes: &[u64], size: usize) -> Vec<BTreeSet<u64>> {
     (0..begin).map(set).collect()
 }
 
-/// Groups with as many replicas as a set has members, so that there are `count`: each of the set that has the fewest.
+/// Adds groups until there are `count` of this mode and size, each on the set that has the fewest.
 fn top_up(members: &Members, missing: &mut Vec<Wanted>, kept: Kept, sets: &[BTreeSet<u64>], count: usize) {
     let Some(replicas) = sets.first().map(BTreeSet::len) else {
         return;
@@ -66,7 +68,7 @@ fn top_up(members: &Members, missing: &mut Vec<Wanted>, kept: Kept, sets: &[BTre
     let alike: Vec<_> = members
         .groups()
         .filter(|group| group.kept == kept && group.replicas == replicas)
-        // Those of one node are its own.
+        // A single-replica group counts only for its own node.
         .filter(|group| replicas > 1 || sets.contains(&group.members))
         .collect();
     let of_set = |set: &BTreeSet<u64>| alike.iter().filter(|group| group.members == *set).count();

@@ -1,4 +1,4 @@
-//! Changing who is part of a group: one step at a time, and none that costs a quorum.
+//! Raft membership changes, as single steps that never lose the quorum.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,30 +7,30 @@ use mainstem_raft::{Group, MemberError};
 
 use super::{Controller, NEAR_ENTRIES};
 
-/// How long a step is waited for. It may take effect later: the next look sees that.
+/// Timeout for a step. It may still take effect later, which the next pass sees.
 pub(super) const CHANGE: Duration = Duration::from_secs(5);
 
-/// How long the consumers of a group rest for a new leader.
+/// Time for which consumers are quiesced before a leadership transfer, and again during it.
 const REST: Duration = Duration::from_millis(500);
 
-/// What brings a group nearer to what it should be.
+/// One step towards a group's target membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A node is to get the entries.
+    /// Adds a learner.
     Add(u64),
-    /// These are to be the voters.
+    /// Replaces the set of voters.
     SetVoters(BTreeSet<u64>),
-    /// This node is to leave: another one leads from now on.
+    /// Transfers leadership, because this node is to leave the group.
     HandOver(u64),
-    /// These get no entries any more.
+    /// Removes learners.
     Drop(BTreeSet<u64>),
 }
 
-/// Which nodes can be counted on.
+/// Which nodes are connected and caught up, as the leader sees it.
 pub(crate) struct Reach<C, N> {
     pub(crate) own: u64,
     pub(crate) is_connected: C,
-    /// The node has nearly all of the log: it can vote without holding anybody up.
+    /// The node has nearly the whole log, so making it a voter does not stall commits.
     pub(crate) is_near: N,
 }
 
@@ -48,7 +48,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Reach<C, N> {
 }
 
 impl Controller {
-    /// Whom a group that this node leads can count on.
+    /// Returns the health of a group's members, or `None` on a standalone node. Only the leader knows their lag.
     pub(super) fn reach(&self, group: &Group) -> Option<Reach<impl Fn(u64) -> bool, impl Fn(u64) -> bool>> {
         let peers = self.peers.as_ref()?;
         let (own, lag) = (peers.node_id(), group.lag());
@@ -63,15 +63,15 @@ impl Controller {
         })
     }
 
-    /// Has a voter take the lead of a group that this node leads. The consumers rest first: the next leader knows what was
-    /// delivered and acknowledged.
+    /// Transfers leadership of a group to another voter. Consumers are quiesced first, so that the next leader knows all
+    /// deliveries and acknowledgements.
     pub(crate) async fn transfer(&self, group: &Group, to: u64) -> Result<(), MemberError> {
         let transfer = group.transfer_leader(to);
         let Some(lane) = self.lanes.get(group.id().0) else {
             return transfer.await;
         };
         let resting = lane.desk.rest();
-        // One that has more to say than that goes on while it says it.
+        // If the engine has not committed everything in time, transfer anyway.
         let _ = tokio::time::timeout(REST, resting.settled()).await;
         let mut transfer = std::pin::pin!(transfer);
         if let Ok(done) = tokio::time::timeout(REST, &mut transfer).await {
@@ -81,7 +81,7 @@ impl Controller {
         transfer.await
     }
 
-    /// Takes a step. It may take effect later than [`CHANGE`], in which it is given up.
+    /// Executes a step, waiting at most [`STEP_TIMEOUT`]. A step that times out may still take effect.
     pub(crate) async fn take(&self, group: &Group, step: Step) -> Result<(), MemberError> {
         let taken = async {
             match step {

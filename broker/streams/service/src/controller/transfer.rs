@@ -13,24 +13,22 @@ use crate::peers::{Answered, Peers, Question};
 use crate::replicas::groups::Member;
 use crate::replicas::lane::META;
 
-/// How long a group that was handed over on request stays where it is.
+/// Time for which leader balancing leaves a group alone after a requested transfer.
 const HOLD: Duration = Duration::from_secs(60);
 
-/// How long a member may take to be told of that.
+/// Timeout for notifying a member of that pin.
 const TELL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Who may take over the lead of a group. All that is empty allows everybody.
+/// Constraints on the new leader in a transfer. Empty fields match any node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
-    /// The name of a node; the rest does not count then.
+    /// A node name. If set, the other fields are ignored.
     pub preferred: Box<str>,
-    /// The name of a cluster.
     pub cluster: Box<str>,
-    /// Tags that the node has all of.
+    /// The node must have all of these tags.
     pub tags: Vec<Box<str>>,
 }
 
-/// Why the lead was not handed over.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepDownError {
     #[error("preferred server {0:?} not known")]
@@ -39,12 +37,12 @@ pub enum StepDownError {
     Leads(Box<str>),
     #[error("no replacement peer connected")]
     Nobody,
-    /// [`Error::NotAvailable`]: this node does not lead, or the other one did not take over.
+    /// [`Error::NotAvailable`]: this node is not the leader, or the successor did not take over.
     #[error(transparent)]
     Failed(#[from] Error),
 }
 
-/// Groups that stay with their leader for a while, whoever should lead them.
+/// Groups that are exempt from leader balancing, each until a deadline.
 #[derive(Default)]
 pub(super) struct Held(Mutex<BTreeMap<u32, Instant>>);
 
@@ -63,11 +61,11 @@ impl Held {
 }
 
 impl Controller {
-    /// Has another node lead the stream's group, which this node leads, and with it all streams and consumers of that
-    /// group. It stays there for a minute at least, unless that node fails. A stream with one replica stays where it is.
+    /// Transfers leadership of the stream's group, and so of all its streams and consumers, from this node to another. It stays
+    /// there for at least a minute unless that node fails. Does nothing for a single replica.
     ///
     /// # Errors
-    /// Nothing was changed, as far as is known.
+    /// Leadership did not change, as far as this node knows.
     pub async fn step_down(
         &self,
         account: &str,
@@ -78,10 +76,10 @@ impl Controller {
         self.hand_over(&lane.group, placement).await
     }
 
-    /// The same for the group of names.
+    /// Transfers leadership of the metadata group.
     ///
     /// # Errors
-    /// Nothing was changed, as far as is known.
+    /// Leadership did not change, as far as this node knows.
     pub async fn step_down_names(&self, placement: &Placement) -> Result<(), StepDownError> {
         self.hand_over(&self.meta_group, placement).await
     }
@@ -119,7 +117,7 @@ impl Controller {
         has_tags && (placement.cluster.is_empty() || *placement.cluster == *cluster)
     }
 
-    /// Whoever leads the group next must not hand it back.
+    /// Pins the group's leadership on all members, so that the new leader does not balance it back.
     async fn hold_everywhere(&self, peers: &Peers, group: u32, members: &[Member]) {
         self.hold(group);
         let others = members.iter().filter(|member| member.node != peers.node_id());
@@ -138,13 +136,13 @@ impl Controller {
         }
     }
 
-    /// Leaves the group with its leader for a while.
+    /// Exempts a group from leader balancing for [`PIN_DURATION`].
     pub(crate) fn hold(&self, group: u32) {
         self.held.hold(group);
     }
 }
 
-/// The member that takes over: the one that is named, else the one that lacks least of those that fit.
+/// Picks the new leader: the preferred node if one is named, otherwise the eligible voter with the least lag.
 fn successor(
     own: u64,
     members: &[Member],

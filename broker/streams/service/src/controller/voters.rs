@@ -1,4 +1,4 @@
-//! Who votes in the group of names: up to five nodes that are well, an odd number of them where that can be.
+//! Chooses the voters of the metadata group: up to five healthy nodes, and an odd number where possible.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +8,12 @@ use super::Controller;
 use super::step::{Reach, Step};
 use crate::meta::Members;
 
-/// Voters of the group of names at most.
 const MAX_VOTERS: usize = 5;
 
-/// Steps of one look.
+/// Maximum membership steps per controller pass.
 const STEPS: usize = 8;
 
-/// What a step is decided by.
+/// The inputs for choosing the next membership step.
 struct Look<'a, C, N> {
     nodes: &'a Members,
     members: &'a Membership,
@@ -40,21 +39,21 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
                     .copied()
                     .map(Step::HandOver);
             }
-            // Where nobody can take the lead yet, who has it votes on until somebody can.
+            // The leader remains a voter until another voter can take over.
             let mut voters = voters;
             voters.insert(self.reach.own);
             let is_safe = self.reach.has_majority(&voters) && self.reach.has_majority(&members.voters);
             return is_safe.then_some(Step::SetVoters(voters));
         }
         let gone = members.learners.iter().copied();
-        // One that is not known yet announces itself in a moment.
+        // A learner without a node record is not dropped: it is about to announce itself.
         let is_gone = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_there(*id);
         let gone: BTreeSet<u64> = gone.filter(is_gone).collect();
         (!gone.is_empty()).then_some(Step::Drop(gone))
     }
 
-    /// Who should vote. A voter stays while its node is part of the cluster; who is to leave, until another one can take its
-    /// place.
+    /// Returns the target set of voters. A voter stays while it is a cluster member, and a departing one until it can be
+    /// replaced.
     fn voters(&self) -> BTreeSet<u64> {
         let now = &self.members.voters;
         let is_gone = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_there(*id);
@@ -69,7 +68,8 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
         let mut leaving = leaving.into_iter();
         while let Some(id) = leaving.next() {
             let next = able.pop();
-            // An even number is no better than one less: without others in their place, two go at once, or none.
+            // An even count tolerates no more failures than one fewer. Without replacements, two voters leave together or none
+            // does.
             if next.is_none() && voters.len() % 2 == 1 {
                 let Some(another) = leaving.next() else { break };
                 voters.remove(&another);
@@ -83,7 +83,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
             let Some(next) = able.pop() else { break };
             voters.insert(next);
         }
-        // Four that began together can do without one of them as little as three.
+        // Drop surplus voters: four that bootstrapped together tolerate no more failures than three.
         while voters.len() > wanted.max(3) {
             let others = || voters.iter().rev().filter(|id| **id != self.reach.own);
             let worst = others().find(|id| is_leaving(id) || !self.reach.is_able(**id));
@@ -126,7 +126,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
 }
 
 impl Controller {
-    /// Every node gets the names, and some of them vote. For the node that leads the group of names; a few steps at a time.
+    /// On the metadata leader, adds every node to the metadata group and adjusts its voters, a few steps per call.
     pub(super) async fn look_after_names(&self) {
         for _ in 0..STEPS {
             if !self.step_names().await {
@@ -135,7 +135,7 @@ impl Controller {
         }
     }
 
-    /// One step; `false`: there is none now.
+    /// Takes one membership step. Returns false if there is none, or it failed.
     async fn step_names(&self) -> bool {
         let Some(reach) = self.reach(&self.meta_group) else {
             return false;
@@ -246,7 +246,7 @@ mod tests {
         four.set_state(3, NodeState::Gone);
         let members = membership(&[1, 2, 3], &[4]);
         assert_eq!(step(&four, &members, &[3]), voters(&[1, 2, 4]));
-        // Nobody can take its place: the others are enough.
+        // No replacement is available, and the remaining voters suffice.
         assert_eq!(step(&four, &members, &[3, 4]), voters(&[1, 2]));
         assert_eq!(
             step(&four, &membership(&[1, 2, 4], &[3]), &[3]),

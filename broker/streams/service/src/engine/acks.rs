@@ -1,4 +1,4 @@
-//! What clients say about messages that they got.
+//! Handles acknowledgements and flow control responses from clients.
 
 use std::hash::BuildHasher;
 
@@ -17,7 +17,7 @@ use crate::types::{Ack, AckKind};
 impl Engine {
     pub(super) fn ack(&mut self, stream: StreamId, name: &str, ack: Ack) {
         let Some(key) = self.in_use(stream, name).filter(|key| self.takes_acks(*key)) else {
-            // While the stream moves nobody answers: the client asks again.
+            // Send no response while the stream is moving; the client retries.
             if self.is_on_its_way(stream) {
                 return;
             }
@@ -83,7 +83,7 @@ impl Engine {
             return;
         };
         consumer.used_ns = self.now_ns;
-        // A sequence that was never delivered: somebody made it up, or a leader before this one knew more.
+        // This leader never delivered the sequence: it is bogus, or a previous leader was further ahead.
         if seq >= consumer.next_seq {
             return;
         }
@@ -110,18 +110,19 @@ impl Engine {
                 .with(|view| view.is_match(key.0, &consumer.filters, seq))
                 .unwrap_or(false)
         {
-            // It was given up, and leaves the stream all the same.
+            // The message is no longer pending, as after reaching the delivery limit, but the ack still removes it from the
+            // stream.
             consumer.done(seq);
         }
         if let Some(dead) = &mut consumer.dead {
             dead.left(seq, None);
-            // Who rejected it waits until it is gone.
+            // A client that rejected the message is waiting for its removal to be confirmed.
             let rejected = dead.waiting.remove(&seq).and_then(|death| death.reply);
             consumer.news.confirm.extend(rejected.map(|reply| (seq, reply)));
         }
         let urgent = !consumer.news.is_empty();
         match reply {
-            // It is confirmed when all that was said before is committed.
+            // Confirm only once all earlier progress is committed.
             Some(reply) if urgent || self.proposal.is_some() => consumer.news.confirm.push((seq, reply)),
             Some(reply) => self
                 .parts
@@ -137,13 +138,13 @@ impl Engine {
         }
     }
 
-    /// Says how long a message took, where the consumer wants that of some of them.
+    /// Emits an ack latency advisory for the share of acks that `sample_freq` selects.
     fn sample(&self, key: Key, ack: &Ack) {
         let Some(consumer) = self.consumers.get(&key) else {
             return;
         };
         let config = &consumer.config;
-        // The leader before this one looked at it.
+        // A delivery count of 0 marks an ack forwarded by the previous leader, which already sampled it.
         let is_handed_on = ack.delivered == 0;
         if is_handed_on || config.sample_freq.is_empty() || config.ack_policy != AckPolicy::Explicit {
             return;
@@ -179,7 +180,7 @@ impl Engine {
             return;
         };
         consumer.used_ns = self.now_ns;
-        // Those that have owners come back in any order, and the floor tells nothing of one.
+        // Queue messages are requeued in any order, so the ack floor cannot identify a stale nak for them.
         let is_below = consumer.owners.is_none() && ack.consumer_seq <= consumer.floor.consumer;
         if is_below || consumer.pending.get(ack.stream_seq).is_none() {
             return;
@@ -197,7 +198,7 @@ impl Engine {
         );
         match delay_ns {
             0 => {
-                // It may have been put off before.
+                // Cancel any earlier delay.
                 self.put_off(key, ack.stream_seq, 0);
                 self.again(key, ack.stream_seq);
             }
@@ -205,7 +206,7 @@ impl Engine {
         }
     }
 
-    /// The client is still at work.
+    /// Handles an in-progress ack by restarting the message's ack wait.
     pub(super) fn extend(&mut self, key: Key, seq: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -217,7 +218,7 @@ impl Engine {
         }
     }
 
-    /// A message comes again after `delay_ns` from now, whoever leads then.
+    /// Schedules redelivery `delay_ns` from now, and replicates that deadline so that it survives a failover.
     pub(super) fn put_off(&mut self, key: Key, seq: u64, delay_ns: u64) {
         let wall_ns = self.parts.clock.wall_ns();
         if let Some(consumer) = self.consumers.get_mut(&key) {
@@ -246,7 +247,7 @@ impl Engine {
         );
     }
 
-    /// What is not kept needs no commit.
+    /// Confirms an ack whose effect need not be durable, without waiting for a commit.
     fn confirm_at_once(&self, key: Key, reply: Option<Bytes>) {
         if let (Some(reply), Some(consumer)) = (reply, self.consumers.get(&key)) {
             self.parts
@@ -255,7 +256,7 @@ impl Engine {
         }
     }
 
-    /// Tells a client that there is no such consumer.
+    /// Replies that the consumer does not exist.
     pub(super) fn nobody(&self, stream: &StreamRef, name: &str, reply: Bytes, asker: Bytes) {
         let to = Target {
             account: stream.account().clone(),
@@ -284,7 +285,7 @@ impl Engine {
     }
 }
 
-/// True: something changed.
+/// Acknowledges one message. Returns whether it was pending.
 fn ack_one(consumer: &mut Consumer, seq: u64) -> bool {
     let known = consumer.pending.remove(seq).is_some();
     if let Some(owners) = &mut consumer.owners {
@@ -296,7 +297,7 @@ fn ack_one(consumer: &mut Consumer, seq: u64) -> bool {
     known
 }
 
-/// The same for all up to a sequence.
+/// Acknowledges all messages up to `seq`. Returns whether any was above the ack floor.
 fn ack_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     if seq <= consumer.floor.stream {
         return false;
@@ -307,7 +308,8 @@ fn ack_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     true
 }
 
-/// Unlike a range, this spares the messages that a work queue holds for other consumers.
+/// Acknowledges the pending messages up to `seq` one by one. Unlike a range, this spares the messages that a work queue holds
+/// for other consumers.
 fn ack_pending_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     let acknowledged = consumer.pending.remove_range(0..=seq);
     for &seq in &acknowledged {

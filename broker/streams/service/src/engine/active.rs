@@ -1,4 +1,4 @@
-//! Consumers that come into use: their runtime state, made of what the machine knows.
+//! Activates consumers by building their runtime state from the replicated state.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::machine::{ConsumerState, StreamState, View};
 use crate::matching::Filters;
 use crate::outlet::{Outlet, Target};
 
-/// Time between two queues that a new leader looks at.
+/// Interval at which a new leader activates its queues, to spread the load.
 const QUEUE_NS: u64 = 200_000;
 
 impl Engine {
-    /// Takes up the consumers that need no client to be at work, and the streams whose messages have an age.
+    /// Activates the consumers that must run without a client request, and starts the streams' expiry timers.
     pub(super) fn start(&mut self) {
         let machine = Arc::clone(&self.parts.machine);
         let outlet = Arc::clone(&self.parts.outlet);
@@ -51,16 +51,16 @@ impl Engine {
         for timer in aging {
             self.timers.no_later(timer, self.now_ns);
         }
-        // They and their messages may go although nobody looks at them. There may be many.
+        // Queues and their messages can expire without any client. Stagger their activation, since there may be many.
         for (at, key) in queues.into_iter().enumerate() {
             let at_ns = self.now_ns + at as u64 * QUEUE_NS;
             self.timers.no_later(Timer::Consumer(key), at_ns);
         }
     }
 
-    /// The consumer of that name, taken into use. `None`: there is none.
+    /// Finds a consumer by name and activates it. `None` if it does not exist.
     pub(super) fn in_use(&mut self, stream: StreamId, name: &str) -> Option<Key> {
-        // A key of the map owns its name.
+        // The lookup allocates, because the map's tuple key owns the name.
         if let Some(key) = self.names.get(&(stream, Box::from(name))) {
             return Some(*key);
         }
@@ -72,12 +72,12 @@ impl Engine {
         self.activate((stream, id))
     }
 
-    /// Takes a consumer into use, for somebody who wants messages of it.
+    /// Activates a consumer that is expected to deliver soon.
     pub(super) fn activate(&mut self, key: Key) -> Option<Key> {
         self.put_in_use(key, true)
     }
 
-    /// Takes a consumer into use. `is_wanted`: its first deliveries are near.
+    /// Activates a consumer unless it is active. With `expects_delivery`, also reserves its first deliveries.
     pub(super) fn put_in_use(&mut self, key: Key, is_wanted: bool) -> Option<Key> {
         if self.consumers.contains_key(&key) {
             return Some(key);
@@ -101,7 +101,7 @@ impl Engine {
         self.consumers.insert(key, Box::new(consumer));
         self.set_policy(key);
         if waits {
-            // Nobody told it of what was removed while it was at rest.
+            // Pending messages may have been removed while the consumer was inactive.
             self.recheck_consumer(key, Gone::Removed);
         } else if is_wanted {
             self.reserve_ahead(key);
@@ -112,7 +112,7 @@ impl Engine {
         Some(key)
     }
 
-    /// Who creates a push consumer learns how much there is for it, although that is on its way by then.
+    /// Saves a new push consumer's info before it starts delivering, so that the create response shows the full backlog.
     fn note_first(&mut self, key: Key, wall_ns: u64) {
         let is_new = |consumer: &&mut Box<Consumer>| {
             consumer.is_push() && consumer.delivered.consumer == 0 && is_recent(consumer.created_ns, wall_ns)
@@ -125,8 +125,8 @@ impl Engine {
         }
     }
 
-    /// Reserves the first deliveries before somebody asks for them. Not where some wait to be acknowledged: it may be long until
-    /// somebody asks for more, and after a crash what is reserved counts as delivered.
+    /// Reserves the first deliveries before any request arrives. Skipped if acks are pending: the next request may be far off,
+    /// and after a crash reserved messages count as delivered.
     pub(super) fn reserve_ahead(&mut self, key: Key) {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && consumer.pending.is_empty()
@@ -138,7 +138,7 @@ impl Engine {
         }
     }
 
-    /// A consumer's configuration changed.
+    /// Applies a consumer's updated configuration to its runtime state.
     pub(crate) fn reconfigure(&mut self, key: Key) {
         let machine = Arc::clone(&self.parts.machine);
         let config = machine.with(|view| Some(Arc::clone(&view.stream(key.0)?.consumer(key.1)?.config)));
@@ -164,7 +164,7 @@ impl Engine {
         if is_other && let Err(error) = machine.with(|view| begin_anew(view, consumer)) {
             tracing::error!(consumer = ?consumer.handle, %error, "cannot determine the consumer's initial messages after a filter change");
         }
-        // Who listens now has none of them.
+        // Redeliver pending messages, since the subscriber of the new deliver subject has none of them.
         for seq in again {
             self.again(key, seq);
         }
@@ -172,14 +172,15 @@ impl Engine {
     }
 }
 
-/// It was created so short ago that who did so may still ask for it.
+/// Whether the consumer is so new that its create request may still be in progress.
 pub(super) fn is_recent(created_ns: u64, wall_ns: u64) -> bool {
     const RECENT_NS: u64 = 10_000_000_000;
     wall_ns.saturating_sub(created_ns) < RECENT_NS
 }
 
-/// It needs no client to be at work: it pushes, or has a threshold, or acknowledgements may be late or never come, or an earlier
-/// leader reserved something. What comes from now on that one did not deliver, so the consumer is not to be taken up later than now.
+/// Whether the consumer must run without a client request: it pushes, or has an inactivity threshold, a pause, pending acks or a
+/// previous leader's reservation. A reservation must be loaded now, so that messages stored later are not mistaken for possible
+/// deliveries of that leader.
 pub(super) fn is_at_work(consumer: &&ConsumerState) -> bool {
     consumer.config.is_push()
         || consumer.config.inactive_threshold_ns > 0
@@ -188,8 +189,8 @@ pub(super) fn is_at_work(consumer: &&ConsumerState) -> bool {
         || consumer.reserved > consumer.delivered.stream
 }
 
-/// Makes the runtime state of what the machine knows. Whether the consumer rested before, and how often, makes no difference to
-/// what it gets.
+/// Builds a consumer's runtime state from the replicated state. Deactivating and restoring a consumer never changes which
+/// messages it receives.
 pub(super) fn restore(
     view: &mut View,
     outlet: &dyn Outlet,
@@ -213,7 +214,7 @@ pub(super) fn restore(
         consumer.ranks = Some(Box::default());
     }
     if consumer.ranks.is_some() && consumer.reserved <= consumer.delivered.stream {
-        // The leader before this one knew what it delivered.
+        // No reservation is outstanding, so the previous leader's deliveries are known exactly.
         consumer.uncertain = 0;
     }
     begin_anew(view, &mut consumer)?;
@@ -280,14 +281,14 @@ fn push_of(handle: &ConsumerRef, config: &ConsumerConfig, now_ns: u64) -> Option
     })
 }
 
-/// What was delivered before is delivered again when the time that it had then is over.
+/// Restores unacknowledged deliveries with their remaining ack wait.
 fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now_ns: u64, wall_ns: u64) {
     if let Some(owners) = &mut consumer.owners {
         consumer.pending.keep_order();
         owners.await_claims(now_ns);
     }
     for pending in state.pending.values() {
-        // What came back unseen may have been delivered since.
+        // A message that was requeued unseen has count 0, but may have been delivered since.
         let count = u64::from(pending.count).max(1);
         let end_ns = pending.delivered_ns.saturating_add(consumer.ack_wait_ns(count));
         let left_ns = end_ns.saturating_sub(wall_ns);
@@ -304,11 +305,11 @@ fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now_ns: u64, 
     }
 }
 
-/// What was there when the consumer was made is delivered otherwise than what came since, if it wants that: the last message of
-/// each subject alone, or as fast as it was published. Notes what is left of it.
+/// Sets up delivery of the remaining messages that predate the consumer, for the policies that treat them specially: last per
+/// subject, and replay at the original pace.
 fn begin_anew(view: &mut View, consumer: &mut Consumer) -> Result<(), StorageError> {
     let stream = consumer.key.0;
-    // With one message a subject all are the last ones.
+    // With one message per subject, every message is its subject's last.
     let has_earlier = view
         .stream(stream)
         .is_some_and(|stream| stream.config.max_msgs_per_subject != 1);

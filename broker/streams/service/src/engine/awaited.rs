@@ -1,5 +1,5 @@
-//! Deliver subjects that nobody subscribes to yet. A subscription that comes wakes their consumers at once; looking for it
-//! from time to time is only for what slips through.
+//! Push consumers whose deliver subject has no subscriber yet. A new subscription wakes them immediately; periodic interest
+//! checks are only a fallback.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use super::input::{Desk, Key};
 use crate::matching;
 use crate::outlet::Target;
 
-/// By account and subject, the consumers that wait: at most as many as there are push consumers.
+/// Waiting consumers by account and deliver subject. Bounded by the number of push consumers.
 type Waiting = HashMap<Arc<str>, HashMap<Bytes, Vec<(Key, Desk)>>>;
 
 #[derive(Default)]
 pub(crate) struct Awaited {
-    /// How many consumers wait: subscriptions that nobody waits for cost no lock.
+    /// Number of waiting consumers. Lets new subscriptions skip the lock when there are none.
     count: AtomicUsize,
     waiting: Mutex<Waiting>,
 }
 
-/// A consumer that waits, until this is dropped.
+/// Registers a waiting consumer until dropped.
 pub(super) struct Wait {
     awaited: Arc<Awaited>,
     to: Target,
@@ -47,7 +47,7 @@ impl Awaited {
         self.count.load(Ordering::SeqCst) == 0
     }
 
-    /// Somebody subscribed.
+    /// Wakes the consumers whose deliver subject matches a new subscription.
     pub(crate) fn subscribed(&self, account: &str, filter: &[u8]) {
         let waiting = self.waiting();
         let Some(subjects) = waiting.get(account) else {

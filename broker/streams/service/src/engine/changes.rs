@@ -1,4 +1,4 @@
-//! What entries that were applied mean for consumers.
+//! Updates active consumers after applied entries have changed their streams.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use crate::command::{Command, ConsumerId, StreamId};
 use crate::machine::{Change, StreamState, View};
 use crate::outlet::{Advisory, Status};
 
-/// Shortest time between two looks for messages that reached their age.
+/// Minimum interval between two `max_age` checks of a stream.
 const EXPIRE_NS: u64 = 50_000_000;
 
-/// When an expiry did not take effect.
+/// Delay before retrying an `Expire` command that did not take effect.
 const EXPIRE_AGAIN_NS: u64 = 1_000_000_000;
 
-/// Why messages are not there any more.
+/// The reason that messages were removed from a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gone {
     Removed,
@@ -32,21 +32,21 @@ impl Gone {
     }
 }
 
-/// What a stream holds now, as far as consumers are concerned.
+/// A copy of the stream state that consumers need after a change.
 #[derive(Debug)]
 struct Extent {
-    /// It is in this group, and not on its way.
+    /// Whether this group serves the stream: it is neither arriving nor frozen.
     is_here: bool,
     first_seq: u64,
     last_seq: u64,
-    /// It holds messages that will be too old.
+    /// Whether it holds messages that the `max_age` timer must expire.
     ages: bool,
-    /// It holds some that are.
+    /// Whether expired messages remain that the last `Expire` did not remove.
     expires_more: bool,
     deadline_ns: Option<u64>,
-    /// What was removed behind its first message since the last time; `None`: too much to name.
+    /// Interior deletions since the last change; `None` if there were too many to list.
     removed: Option<Vec<u64>>,
-    /// Something came into a queue, which has this consumer.
+    /// The queue's consumer, if the stream is a queue that got new messages or was reconfigured.
     queue: Option<ConsumerId>,
 }
 
@@ -68,7 +68,7 @@ impl Extent {
 }
 
 impl Engine {
-    /// Takes what the machine changed since the last time.
+    /// Processes the state machine's changes since the last call.
     pub(crate) fn take_changes(&mut self) {
         let machine = Arc::clone(&self.parts.machine);
         let changed = machine.with(|view| {
@@ -111,7 +111,7 @@ impl Engine {
             self.timers.no_later(Timer::Expire(id), self.now_ns + wait_ns);
         }
         let Some(keys) = self.by_stream.get(&id) else {
-            // A message may die although nobody wants it.
+            // Activate the queue even without readers, because its messages may expire or exceed a limit.
             if let Some(consumer) = extent.queue {
                 self.put_in_use((id, consumer), false);
                 self.serve((id, consumer));
@@ -151,7 +151,7 @@ impl Engine {
                 self.serve(key);
             }
         }
-        // Who asked for that may have done so at another node, which led the group before.
+        // The update may have been handled by a previous leader, so the service may not notify this engine.
         if change.configured {
             self.stream_reconfigured(id);
         }
@@ -164,7 +164,7 @@ impl Engine {
         })
     }
 
-    /// What was removed at the begin of the stream waits for no acknowledgement.
+    /// Stops tracking the messages below `first_seq`, which were removed from the start of the stream.
     fn drop_removed(&mut self, key: Key, first_seq: u64, reason: Gone) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -199,7 +199,7 @@ impl Engine {
         self.make_ready(key);
     }
 
-    /// The stream was purged: consumers pass what is not there any more.
+    /// Advances the stream's consumers past the purged messages.
     pub(crate) fn purged(&mut self, stream: StreamId) {
         let first_seq = |view: &mut View| view.stream(stream).map_or(0, |stream| stream.first_seq);
         let first_seq = self.parts.machine.with(first_seq);
@@ -211,14 +211,14 @@ impl Engine {
         }
     }
 
-    /// One message was removed.
+    /// Drops a deleted message from all consumers of the stream.
     pub(crate) fn deleted(&mut self, stream: StreamId, seq: u64) {
         for key in self.by_stream.get(&stream).cloned().unwrap_or_default() {
             self.forget_all(key, &[seq], Gone::Removed);
         }
     }
 
-    /// Messages were removed anywhere in the stream: what waits for acknowledgement may be among them.
+    /// Rechecks which pending messages of the stream's consumers still exist, after removals at unknown positions.
     pub(super) fn recheck(&mut self, stream: StreamId) {
         for key in self.by_stream.get(&stream).cloned().unwrap_or_default() {
             self.recheck_consumer(key, Gone::Removed);
@@ -245,7 +245,7 @@ impl Engine {
         self.make_ready(key);
     }
 
-    /// These are not there any more.
+    /// Stops tracking messages that were removed from the stream.
     fn forget_all(&mut self, key: Key, gone: &[u64], reason: Gone) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -268,7 +268,7 @@ impl Engine {
         self.make_ready(key);
     }
 
-    /// Tells those who look after messages that were never acknowledged. As with nats-server, a purge is no loss.
+    /// Emits a terminated advisory for each removed message that was unacknowledged. As in nats-server, purges emit none.
     fn announce_gone(&self, key: Key, gone: &[u64], reason: Gone) {
         let Some(consumer) = self.consumers.get(&key).filter(|_| reason == Gone::Removed) else {
             return;
@@ -304,7 +304,7 @@ impl Engine {
         self.drop_consumer(key);
     }
 
-    /// Removes messages that have reached their age, and sets when the next ones do.
+    /// Proposes the removal of messages older than `max_age`, and schedules the next check.
     pub(super) fn expire(&mut self, stream: StreamId) {
         let wall_ns = self.parts.clock.wall_ns();
         let oldest = self.parts.machine.with(|view| {
@@ -322,7 +322,7 @@ impl Engine {
         let again_ns = match due_ns <= wall_ns {
             true => {
                 let before_ns = wall_ns - max_age_ns + 1;
-                // A change of the stream says that it took effect.
+                // The outcome is not awaited: success shows up as a stream change.
                 drop(
                     self.parts
                         .door

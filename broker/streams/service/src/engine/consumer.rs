@@ -1,4 +1,4 @@
-//! A consumer that is in use: where it is, and what is under way.
+//! The runtime state of an active consumer, and its uncommitted progress.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use crate::machine::{Activity, Misses};
 use crate::matching::Filters;
 use crate::types::{Ack, AckKind, ConsumerInfo};
 
-/// Messages that were delivered as often as allowed, of which a consumer knows.
+/// Maximum messages tracked per consumer after they reached the delivery limit.
 const MAX_EXHAUSTED: usize = 65_536;
 
-/// The runtime state of one consumer. The machine's state follows it by progress commands.
+/// The runtime state of one consumer. `Progress` commands carry it to the state machine.
 pub(super) struct Consumer {
     pub(super) key: Key,
     pub(super) handle: ConsumerRef,
@@ -35,28 +35,28 @@ pub(super) struct Consumer {
     pub(super) retention: Retention,
     pub(super) created_ns: u64,
     pub(super) filters: Filters,
-    /// The next stream sequence to look at.
+    /// Stream sequence at which the search for new messages continues.
     pub(super) next_seq: u64,
     pub(super) delivered: SeqPair,
     pub(super) floor: SeqPair,
-    /// Stream sequences up to here may be delivered: that is committed.
+    /// Committed reservation: stream sequences up to this one may be delivered.
     pub(super) reserved: u64,
-    /// Reserved, or asked to be.
+    /// Highest reservation requested, whether committed or not.
     pub(super) reserving: u64,
-    /// Up to here an earlier leader may have delivered: what was, is a redelivery.
+    /// A previous leader may have delivered sequences up to this one, so they count as redeliveries.
     pub(super) uncertain: u64,
-    /// How many messages wait, where that is costly to count.
+    /// Cached number of undelivered messages, which can be expensive to count.
     pub(super) counted: Option<Counted>,
-    /// The last message of each subject, to be delivered before all others.
+    /// Undelivered initial messages of a last-per-subject consumer. They precede all others.
     pub(super) last_per_subject: VecDeque<u64>,
     pub(super) pending: Pending,
-    /// Whose the deliveries are, where the consumer wants that.
+    /// Delivery ownership. Only queue consumers have it.
     pub(super) owners: Option<Box<Owners>>,
-    /// Messages that nobody gets any more, where deliveries have owners.
+    /// Expiry and dead-letter state. Only queue consumers have it.
     pub(super) dead: Option<Box<Dead>>,
-    /// Which messages go first, where that is not the order in which they came.
+    /// Set if a queue delivers out of stream order, because of priorities or selectors.
     pub(super) ranks: Option<Box<Ranks>>,
-    /// Who reads, where that is one at a time.
+    /// Set if a queue has a single active consumer.
     pub(super) single: Option<Box<Single>>,
     pub(super) waiting: waiting::Queue,
     pub(super) push: Option<Push>,
@@ -65,59 +65,58 @@ pub(super) struct Consumer {
     pub(super) is_paused: bool,
     pub(super) pace: Pace,
     pub(super) news: News,
-    /// When it was last used, on the steady clock.
+    /// Monotonic time of the last use.
     pub(super) used_ns: u64,
     pub(super) activity: Activity,
-    /// Messages that were delivered as often as allowed, and neither acknowledged nor removed since: the newest
-    /// [`MAX_EXHAUSTED`].
+    /// The newest [`MAX_EXHAUSTED`] messages that reached the delivery limit and have not been acknowledged or removed since.
     pub(super) exhausted: BTreeSet<u64>,
-    /// What who creates it is told, where it delivers before that is asked for.
+    /// A new push consumer's info from before its first delivery, kept for the create response.
     pub(super) first: Option<Box<ConsumerInfo>>,
-    /// It stands in the queue of those that may have something to deliver.
+    /// Whether the consumer is in the engine's `ready` queue.
     pub(super) is_ready: bool,
-    /// Its next messages are being read.
+    /// Whether a reader thread is loading data for the consumer.
     pub(super) is_reading: bool,
-    /// Messages that a reader thread has just decompressed for it, by entry index and ordinal.
+    /// A batch that a reader thread has just decompressed for the consumer, with its entry index and ordinal.
     pub(super) unpacked: Option<Box<((u64, u32), crate::unpack::Unpacked)>>,
-    /// The entry of the log that the last slice ended in.
+    /// Index of the log entry that held the last message of the previous slice.
     pub(super) last_index: u64,
-    /// What was missed in the state when its next messages were looked for.
+    /// Cache misses so far in the lookup of the next messages.
     pub(super) misses: Option<Box<Misses>>,
 }
 
-/// When it may deliver next.
+/// Delivery pacing, for rate limits, retry delays and replay at the original pace.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Nothing before this, on the steady clock.
+    /// Earliest monotonic time of the next delivery.
     pub(super) not_before_ns: u64,
-    /// Replaying as published, up to this sequence.
+    /// Messages up to this sequence are replayed at their original pace.
     pub(super) original_up_to: Option<u64>,
-    /// Timestamp of the last message that was replayed, and when that was on the steady clock.
+    /// Timestamp of the last replayed message, and the monotonic time of its delivery.
     pub(super) last: Option<(u64, u64)>,
 }
 
-/// What the machine does not know yet.
+/// A consumer's progress that is not committed yet, and the responses that wait for its commit.
 #[derive(Debug, Default)]
 pub(super) struct News {
-    /// Deliveries that are not acknowledged, by stream sequence.
+    /// Unacknowledged deliveries, by stream sequence.
     pub(super) pending: BTreeMap<u64, command::Pending>,
-    /// Acknowledged, or terminated by the client.
+    /// Inclusive ranges that were acknowledged or terminated.
     pub(super) done: Vec<(u64, u64)>,
-    /// Removed from the stream before that.
+    /// Inclusive ranges that were removed from the stream while unacknowledged.
     pub(super) gone: Vec<(u64, u64)>,
-    /// Delivered as often as allowed, or not to be found where it should be.
+    /// Messages that reached the delivery limit, or were missing from the log.
     pub(super) given_up: Vec<u64>,
-    /// Those who want to know when what they said is committed: of which message, and where they wait.
+    /// Acks to confirm after the commit: stream sequence and reply subject.
     pub(super) confirm: Vec<(u64, Bytes)>,
-    /// Those who asked where the consumer is, and what they are told when that is committed.
+    /// Info requests to answer after the commit.
     pub(super) asked: Vec<Asked>,
-    /// Sequences up to here are to be reserved.
+    /// Stream sequence to reserve up to; 0 for none.
     pub(super) reserve: u64,
-    /// The last delivery moved.
+    /// Whether the delivered position or the reservation changed.
     pub(super) moved: bool,
 }
 
-/// Somebody who asked where a consumer is.
+/// A consumer info request with its prepared response.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) tell: oneshot::Sender<Option<ConsumerInfo>>,
@@ -126,18 +125,18 @@ pub(super) struct Asked {
 
 impl Asked {
     pub(super) fn answer(self) {
-        // Who asked may be gone.
+        // The requester may have stopped waiting.
         let _ = self.tell.send(Some(self.info));
     }
 
-    /// The consumer was removed meanwhile.
+    /// Responds that the consumer was deleted in the meantime.
     pub(super) fn answer_gone(self) {
         let _ = self.tell.send(None);
     }
 }
 
 impl News {
-    /// Something that is to be committed at once.
+    /// Whether the progress must be proposed immediately.
     pub(super) fn is_urgent(&self) -> bool {
         !self.done.is_empty()
             || !self.gone.is_empty()
@@ -147,7 +146,7 @@ impl News {
             || self.reserve > 0
     }
 
-    /// Where the acknowledgement floor is, and what is pending, follows from this too.
+    /// Whether committing this progress affects the ack floor or settles pending messages.
     pub(super) fn moves_floor(&self, takes_acks: bool) -> bool {
         !self.done.is_empty()
             || !self.gone.is_empty()
@@ -159,30 +158,30 @@ impl News {
         !self.is_urgent() && !self.moved && self.pending.is_empty()
     }
 
-    /// Notes that a message needs nothing any more.
+    /// Records an acknowledged or terminated message.
     pub(super) fn done(&mut self, seq: u64) {
         self.pending.remove(&seq);
         self.given_up.retain(|given_up| *given_up != seq);
         add(&mut self.done, seq);
     }
 
-    /// Notes that a message is not there any more. That acknowledges none below it, whatever the consumer's policy.
+    /// Records a removed message. Under any ack policy, this acknowledges no earlier ones.
     pub(super) fn gone(&mut self, seq: u64) {
         self.pending.remove(&seq);
         self.given_up.retain(|given_up| *given_up != seq);
         add(&mut self.gone, seq);
     }
 
-    /// Notes that a message is not delivered any more, although nobody acknowledged it.
+    /// Records that an unacknowledged message will not be delivered again.
     pub(super) fn given_up(&mut self, seq: u64) {
         self.pending.remove(&seq);
         self.given_up.push(seq);
     }
 
-    /// Takes in what was said before and is not committed: what was said since comes on top. What was to be reserved is
-    /// asked for anew.
+    /// Merges in the `older` progress of a failed proposal; newer progress takes precedence. Its reservation is dropped, to be
+    /// requested again.
     pub(super) fn put_before(&mut self, mut older: News) {
-        // Of a message that is done since, the machine hears in one command that it was pending and that it is done.
+        // A message that was acknowledged since then appears as both pending and acknowledged in the same command.
         std::mem::swap(&mut self.pending, &mut older.pending);
         self.pending.append(&mut older.pending);
         older.done.append(&mut self.done);
@@ -191,7 +190,7 @@ impl News {
         self.gone = older.gone;
         older.given_up.append(&mut self.given_up);
         self.given_up = older.given_up;
-        // What was acknowledged or removed after it was given up is done.
+        // A message that was acknowledged or removed later is no longer abandoned.
         let settled = [&self.done[..], &self.gone].concat();
         self.given_up
             .retain(|seq| !settled.iter().any(|(first, last)| (*first..=*last).contains(seq)));
@@ -200,7 +199,7 @@ impl News {
         self.confirm = older.confirm;
     }
 
-    /// The acknowledgements in it, as clients said them.
+    /// Converts the recorded acknowledgements back into client acks, for forwarding to the next leader.
     pub(super) fn acks(self, policy: AckPolicy) -> impl Iterator<Item = Ack> {
         let done = self.done.into_iter().flat_map(move |(first, last)| match policy {
             AckPolicy::All => last..=last,
@@ -218,13 +217,13 @@ impl News {
         })
     }
 
-    /// Notes that a range needs nothing any more.
+    /// Records an inclusive range as acknowledged.
     pub(super) fn range_done(&mut self, first: u64, last: u64) {
         self.forget_range(first, last);
         self.done.push((first, last));
     }
 
-    /// Notes that a range is not there any more.
+    /// Records an inclusive range as removed from the stream.
     pub(super) fn range_gone(&mut self, first: u64, last: u64) {
         self.forget_range(first, last);
         self.gone.push((first, last));
@@ -240,7 +239,7 @@ impl News {
     }
 }
 
-/// Adds a sequence to ranges. Neighbours are joined.
+/// Appends a sequence to `ranges`, extending the last range if it is adjacent.
 fn add(ranges: &mut Vec<(u64, u64)>, seq: u64) {
     match ranges.last_mut() {
         Some((_, last)) if *last + 1 == seq => *last = seq,
@@ -257,7 +256,7 @@ impl Consumer {
         self.config.ack_policy != AckPolicy::None
     }
 
-    /// How many more messages may wait for acknowledgement.
+    /// Number of further deliveries that `max_ack_pending` allows.
     pub(super) fn room(&self) -> usize {
         if !self.takes_acks() || self.config.max_ack_pending <= 0 {
             return usize::MAX;
@@ -265,14 +264,14 @@ impl Consumer {
         (self.config.max_ack_pending as usize).saturating_sub(self.pending.len())
     }
 
-    /// Deliveries of one message; `None`: no limit.
+    /// Maximum deliveries per message; `None`: no limit.
     pub(super) fn max_deliver(&self) -> Option<u64> {
         u64::try_from(self.config.max_deliver).ok().filter(|&max| max > 0)
     }
 
-    /// A message was delivered as often as allowed.
+    /// Records that a message reached the delivery limit.
     pub(super) fn note_exhausted(&mut self, seq: u64) {
-        // As with nats-server, a single delivery is none too many.
+        // As in nats-server, a message that was delivered only once does not count as redelivered.
         if self.max_deliver() != Some(1) {
             self.exhausted.insert(seq);
         }
@@ -281,12 +280,12 @@ impl Consumer {
         }
     }
 
-    /// How long the `count`th delivery of a message may take to be acknowledged.
+    /// Ack wait for the `count`th delivery of a message.
     pub(super) fn ack_wait_ns(&self, count: u64) -> u64 {
         ack_wait_ns(&self.config, count)
     }
 
-    /// Takes another configuration. What waits for its acknowledgement may take as long as that says.
+    /// Applies a new configuration, and adjusts the deadlines of pending messages to its ack wait.
     pub(super) fn configure(&mut self, config: Arc<ConsumerConfig>) {
         let before = std::mem::replace(&mut self.config, config);
         self.waiting.authorized = None;
@@ -302,8 +301,8 @@ impl Consumer {
         }
     }
 
-    /// The machine is to know that a message comes again at `again_ns` on the wall clock. It counts from a delivery, so it is told
-    /// of one whose time is over then.
+    /// Records that a message is redelivered at wall-clock time `redeliver_ns`. The state machine stores only delivery times, so
+    /// this records the one whose ack wait ends then.
     pub(super) fn note_put_off(&mut self, seq: u64, again_ns: u64) {
         if let Some(unacked) = self.pending.get(seq) {
             let pending = command::Pending {
@@ -322,7 +321,7 @@ impl Consumer {
             .filter(|&threshold| threshold > 0)
     }
 
-    /// A message needs nothing any more.
+    /// Records that a message is settled and needs no further delivery.
     pub(super) fn done(&mut self, seq: u64) {
         self.news.done(seq);
         if let Some(ranks) = &mut self.ranks {
@@ -330,16 +329,16 @@ impl Consumer {
         }
     }
 
-    /// What is acknowledged leaves the stream.
+    /// Whether the retention policy removes acknowledged messages from the stream.
     pub(super) fn removes(&self) -> bool {
         self.retention != Retention::Limits
     }
 
-    /// Moves the acknowledgement floor after `seq` was acknowledged.
+    /// Recomputes the ack floor from the first pending message.
     pub(super) fn move_floor(&mut self) {
         match self.pending.first() {
             None => {
-                // What is left of the list of last messages is not delivered yet.
+                // The remaining last-per-subject messages are undelivered, so the floor stays below them.
                 let next_seq = self.last_per_subject.front().copied().unwrap_or(self.next_seq);
                 self.floor = SeqPair {
                     consumer: self.delivered.consumer,

@@ -1,8 +1,8 @@
-//! Messages of a queue that nobody gets any more, as one consumer knows them: which they are, and which of them wait until they are
-//! safe elsewhere.
+//! Finds a queue's dead messages (expired, rejected, or over a length or delivery limit), and tracks those that await
+//! dead-lettering.
 //!
-//! Nothing of this is stored. To the state they are delivered and not acknowledged, and whoever leads next finds out again what is
-//! dead.
+//! This state is not persisted. The state machine sees such messages as delivered and unacknowledged, and a new leader
+//! determines again which are dead.
 
 use std::collections::BTreeMap;
 
@@ -15,58 +15,59 @@ use crate::letters::{Cause, QueuePolicy};
 use crate::machine::{Padding, View};
 use crate::types::{Ack, AckKind};
 
-/// Dead messages that wait until they are safe elsewhere, at most. While there are so many, the next ones stay in line.
+/// Maximum messages awaiting dead-lettering. At this limit, further dead messages stay in the queue.
 const MOST_WAITING: usize = 1024;
 
-/// Messages that are looked at in one turn.
+/// Maximum messages checked in one scan of the queue's head.
 const LOOKS: usize = 256;
 
-/// A message is not too old for somebody who waits for it when it comes: the way through the log takes some time.
+/// Slack for commit latency, so that a message with a very short TTL still reaches a reader that was waiting for it.
 const AT_ONCE_NS: u64 = 50_000_000;
-/// How long the commit and delivery of a message may take without expiring it, if a consumer had room when it was published.
+/// Time for which the commit and delivery of a message do not expire it, if a consumer had capacity when it was published.
 const COMMIT_NS: u64 = 5_000_000_000;
-/// A reader with such a window asks again as soon as its request is filled, and is waited for this long.
+/// A reader with at least this window pulls again as soon as its request is filled, so its demand is assumed to last for
+/// `REFILL_NS`.
 const WIDE_WINDOW: u64 = 128;
 const REFILL_NS: u64 = 500_000_000;
 
-/// What is known of one consumer's dead messages.
+/// Expiry, length limit and dead-letter state of one queue consumer.
 #[derive(Debug, Default)]
 pub(super) struct Dead {
     pub(super) policy: QueuePolicy,
-    /// Those that have to be safe elsewhere before they are removed.
+    /// Dead messages that stay in the stream until they are dead-lettered, by sequence.
     pub(super) waiting: BTreeMap<u64, Death>,
-    /// Some of them are being made safe.
+    /// Whether a batch of dead letters is in flight.
     pub(super) are_out: bool,
-    /// The others wait until then.
+    /// Earliest monotonic time for sending the next batch.
     pub(super) not_before_ns: u64,
-    /// How long the first message in line may wait by its own word.
+    /// Sequence and per-message TTL of the first ready message, once it has been read.
     pub(super) life: Option<(u64, Option<u64>)>,
-    /// When the first message in line dies, on the steady clock.
+    /// Monotonic time at which the first ready message expires.
     dies_ns: Option<u64>,
     weights: Weights,
     pub(super) padding: Padding,
-    /// Since when consumers have had room without interruption, on the wall clock.
+    /// Wall-clock time since which consumers have had capacity without interruption.
     demand_since_ns: u64,
     /// The last request had a wide window.
     expects_refill: bool,
-    /// Until then the queue is in use, and whether that may go on.
+    /// Monotonic time until which the queue counts as used, and whether it had readers at the last check.
     pub(super) used: (u64, bool),
-    /// How many died since that was asked, and of what.
+    /// Dead messages per cause since the last report.
     pub(super) died: Vec<(Cause, u64)>,
 }
 
-/// How a message died.
+/// A dead message that awaits dead-lettering.
 #[derive(Debug)]
 pub(super) struct Death {
     pub(super) cause: Cause,
-    /// Where the client that rejected it waits until it is gone.
+    /// Reply subject of the client that rejected it, which gets a confirmation once it is removed.
     pub(super) reply: Option<Bytes>,
 }
 
-/// Bytes of messages that are not in line, and may be in the stream. They are known where the bytes of a queue are limited.
+/// Sizes of messages that may still be in the stream but are not ready. Tracked only for queues with a byte limit.
 #[derive(Debug, Default)]
 struct Weights {
-    /// With whether the message is out of line.
+    /// Each message's size, and whether it is currently unready.
     of: BTreeMap<u64, (u32, bool)>,
     out_bytes: u64,
 }
@@ -87,15 +88,15 @@ impl Weights {
     }
 }
 
-/// What is first in line.
+/// Result of scanning the head of a queue.
 pub(super) enum Head {
-    /// Somebody may get it, or there is none.
+    /// The first ready message is deliverable, or the queue is empty.
     Alive,
-    /// The message itself says how long it may wait.
+    /// The first ready message must be read to learn its TTL.
     Unread(Pick),
-    /// It is dead, and has to stay for now.
+    /// The first ready message has expired, but cannot be dead-lettered yet.
     Stuck,
-    /// There was no end yet.
+    /// The scan limit was reached before a deliverable message.
     More,
 }
 
@@ -107,7 +108,7 @@ impl Dead {
         })
     }
 
-    /// Messages may die before anybody looks at them.
+    /// Whether the policy limits the age, count or size of ready messages.
     pub(super) fn limits_line(&self) -> bool {
         let QueuePolicy {
             max_age_ns,
@@ -118,12 +119,12 @@ impl Dead {
         max_age_ns.or(max_msgs).or(max_bytes).is_some()
     }
 
-    /// It has to be looked at what came in, although nobody waits for it.
+    /// Whether new messages require a scan of the head even if no reader is waiting.
     pub(super) fn wants_look(&self) -> bool {
         self.life.is_none() || self.policy.max_msgs.or(self.policy.max_bytes).is_some()
     }
 
-    /// When something is due.
+    /// Monotonic time of the next expiry, dead-letter attempt or unused-queue check.
     pub(super) fn next_time(&self) -> Option<u64> {
         let waits = !self.are_out && !self.waiting.is_empty();
         let again_ns = waits.then_some(self.not_before_ns);
@@ -137,12 +138,12 @@ impl Dead {
         [self.dies_ns, again_ns, unused_ns].into_iter().flatten().min()
     }
 
-    /// Some can be made safe now.
+    /// Whether a batch of dead letters can be sent now.
     pub(super) fn is_due(&self, now_ns: u64) -> bool {
         !self.are_out && !self.waiting.is_empty() && self.not_before_ns <= now_ns
     }
 
-    /// A message is out of line, of which `size` was not known before.
+    /// Excludes a message from the ready bytes. Without a `size`, uses the one recorded earlier.
     pub(super) fn left(&mut self, seq: u64, size: Option<u32>) {
         let size = size
             .map(|size| self.padding.weight(seq, size))
@@ -152,14 +153,14 @@ impl Dead {
         }
     }
 
-    /// A message is in line again.
+    /// Counts a requeued message as ready again.
     pub(super) fn came_back(&mut self, seq: u64) {
         if let Some(&(size, _)) = self.weights.of.get(&seq) {
             self.weights.set(seq, size, false);
         }
     }
 
-    /// These are not in the stream any more. True: there may be room now, or too little.
+    /// Forgets ranges that were removed from the stream. Returns whether the byte limit must be rechecked.
     pub(super) fn are_gone(&mut self, ranges: &[(u64, u64)]) -> bool {
         ranges
             .iter()
@@ -174,7 +175,7 @@ impl Dead {
         }
     }
 
-    /// What clients rejected, as they said it.
+    /// Rebuilds the clients' rejections of messages that await dead-lettering, for forwarding to the next leader.
     pub(super) fn rejected(&self) -> impl Iterator<Item = Ack> {
         let rejected = self
             .waiting
@@ -193,19 +194,19 @@ impl Dead {
     }
 }
 
-/// What a queue has too much of.
+/// The amount by which a queue exceeds its length limits.
 struct Excess {
     msgs: u64,
     bytes: u64,
 }
 
 impl Excess {
-    /// Of `ready` messages somebody takes `wanted` at once.
+    /// Computes the excess, given that waiting requests take `wanted` of the `ready` messages immediately.
     fn of(dead: &Dead, (ready, wanted): (u64, u64), stream_bytes: u64) -> Self {
         let stay = ready.saturating_sub(wanted);
         let beyond = |held: u64, most: Option<u64>| held.saturating_sub(most.unwrap_or(u64::MAX));
         let ready_bytes = u128::from(stream_bytes.saturating_sub(dead.weights.out_bytes));
-        // Those that are taken at once are as large as the others, about.
+        // Estimate: assume that the messages taken immediately are of average size.
         let bytes = ready_bytes * u128::from(stay) / u128::from(ready.max(1));
         Self {
             msgs: beyond(stay, dead.policy.max_msgs),
@@ -218,7 +219,7 @@ impl Excess {
     }
 }
 
-/// Takes dead messages out of line, from the first one on.
+/// Discards expired and excess messages from the head of the queue.
 pub(super) fn look(
     view: &mut View,
     consumer: &mut Consumer,
@@ -265,9 +266,9 @@ pub(super) fn look(
             });
             return Ok(Head::Alive);
         }
-        // What an earlier leader had handed on goes first.
+        // Wait for claims first, so that the previous leader's dead letters keep their place in the order.
         if policy.keeps_dead && (awaits_claims || dead.waiting.len() >= MOST_WAITING) {
-            // One that is there only because there is no room for it elsewhere may still be had.
+            // A message that is only in excess, not expired, stays deliverable while it cannot be dead-lettered.
             return Ok(if is_old { Head::Stuck } else { Head::Alive });
         }
         excess.msgs = excess.msgs.saturating_sub(1);
@@ -280,7 +281,7 @@ pub(super) fn look(
     Ok(Head::More)
 }
 
-/// The first message that waits for somebody.
+/// Returns the queue's next message in delivery order.
 pub(super) fn first_in_line(view: &mut View, consumer: &mut Consumer) -> Result<Option<Pick>, StorageError> {
     if let Some(ranks) = &mut consumer.ranks {
         let next = ranks.next(view, (consumer.key.0, &consumer.pending), 1)?;
@@ -305,7 +306,7 @@ pub(super) fn first_in_line(view: &mut View, consumer: &mut Consumer) -> Result<
 }
 
 impl Consumer {
-    /// An earlier leader has delivered something, and nobody has said yet that he has it.
+    /// Whether deliveries of a previous leader are still waiting to be claimed by their owners.
     pub(super) fn awaits_claims(&self) -> bool {
         let (Some(owners), Some(dead)) = (&self.owners, &self.dead) else {
             return false;
@@ -314,7 +315,7 @@ impl Consumer {
         owners.awaits_claims() && self.pending.len() > known
     }
 
-    /// Whether the message is too old to be delivered, as it says itself.
+    /// Whether the message has outlived `ttl_ns` and its grace period.
     pub(super) fn is_too_old(&self, pick: &Pick, life_ns: Option<u64>, wall_ns: u64) -> bool {
         life_ns.is_some_and(|life_ns| {
             wall_ns.saturating_sub(pick.position.timestamp_ns) >= life_ns.max(self.grace_ns(pick, wall_ns))
@@ -329,7 +330,7 @@ impl Consumer {
                 .is_some_and(|dead| dead.expects_refill && wall_ns < self.activity.delivered_ns + REFILL_NS)
     }
 
-    /// Call it before a request with this window is admitted.
+    /// Tracks continuous demand. Must be called before a request with this `credit` is admitted.
     pub(super) fn note_demand(&mut self, room: u64, wall_ns: u64) {
         let is_new = !self.has_demand(wall_ns);
         if let Some(dead) = &mut self.dead {
@@ -348,13 +349,13 @@ impl Consumer {
             .is_some_and(|dead| dead.demand_since_ns <= pick.position.timestamp_ns + AT_ONCE_NS);
         match was_awaited && pick.count == 1 && self.has_demand(wall_ns) {
             false => 0,
-            // The waiting readers may not want it.
+            // Waiting readers have selectors, and may not want this message.
             true if self.is_selected() => AT_ONCE_NS,
             true => COMMIT_NS,
         }
     }
 
-    /// Nobody gets a message any more that was in line.
+    /// Handles the death of a ready message: schedules it for dead-lettering, or drops it.
     pub(super) fn let_die(&mut self, pick: &Pick, cause: Cause, (now_ns, wall_ns): (u64, u64)) {
         let seq = pick.position.seq;
         let keeps = self.dead.as_ref().is_some_and(|dead| dead.policy.keeps_dead);
@@ -362,7 +363,7 @@ impl Consumer {
             return self.let_pending_die(seq, cause, None);
         }
         if keeps {
-            // Whoever leads next has to know that it is still there.
+            // Record it as delivered, so that a new leader knows that it is still in the stream.
             self.note(pick, now_ns, wall_ns);
             return self.let_pending_die(seq, cause, None);
         }
@@ -372,7 +373,7 @@ impl Consumer {
         self.drop_waiting(pick);
     }
 
-    /// A message that was in line leaves the queue.
+    /// Removes a ready message from the queue without delivering it.
     pub(super) fn drop_waiting(&mut self, pick: &Pick) {
         let seq = pick.position.seq;
         match pick.is_new {
@@ -389,7 +390,7 @@ impl Consumer {
         self.move_floor();
     }
 
-    /// The same for one that was delivered before.
+    /// Handles the death of a delivered message: schedules it for dead-lettering, or drops it.
     pub(super) fn let_pending_die(&mut self, seq: u64, cause: Cause, reply: Option<Bytes>) {
         if let Some(owners) = &mut self.owners {
             owners.let_go(seq);
@@ -411,7 +412,7 @@ impl Consumer {
         }
     }
 
-    /// It is known to be dead.
+    /// Whether the message awaits dead-lettering.
     pub(super) fn is_dead(&self, seq: u64) -> bool {
         self.dead
             .as_ref()

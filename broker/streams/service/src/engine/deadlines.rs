@@ -18,15 +18,15 @@ use crate::proposer::Door;
 use crate::readers::Readers;
 use crate::timed::SECOND_NS;
 
-/// Streams of a group that read or propose at once.
+/// Maximum streams per group that run a round at the same time.
 const CONCURRENCY: usize = 32;
-/// Between two rounds of a stream that keeps up, so that deadlines share log entries.
+/// Pause between two rounds of a stream without a backlog, so that deadlines share log entries.
 const PAUSE_NS: u64 = 50_000_000;
 const RETRY_NS: u64 = SECOND_NS;
-/// Timers use the steady clock, so a step of the wall clock is noticed only when one ends.
+/// Maximum timer duration. Timers use the monotonic clock, so a jump of the wall clock is noticed only when one fires.
 const MAX_WAIT_NS: u64 = 3600 * SECOND_NS;
 
-/// At most one round runs for each stream.
+/// The running rounds, at most one per stream. A round plans and proposes the commands for a stream's due deadlines.
 pub(super) struct Rounds {
     streams: HashSet<StreamId>,
     running: FuturesUnordered<BoxFuture<'static, StreamId>>,
@@ -61,7 +61,7 @@ impl Engine {
         let Some((due_ns, config)) = next else { return };
         let now_ns = self.parts.clock.wall_ns();
         let Some(stream) = self.stream(id) else {
-            // It is being created, restored or deleted.
+            // The stream is being created, restored or deleted.
             return self.arm_deadline(id, due_ns.max(now_ns + RETRY_NS));
         };
         if due_ns > now_ns {
@@ -114,7 +114,7 @@ impl Engine {
     }
 }
 
-/// Returns the pause before the stream's next round.
+/// Plans and proposes a stream's due expiries and firings. Returns the delay before its next round.
 async fn round(planner: Planner, readers: &Readers, door: &Door, term: u64) -> Result<u64, Error> {
     let stream = planner.stream.clone();
     let plan = readers.ask(move || planner.plan()).await?;

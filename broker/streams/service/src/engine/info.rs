@@ -1,4 +1,4 @@
-//! What the service asks the engine.
+//! Consumer info, and other requests from the stream service to the engine.
 
 use std::sync::Arc;
 
@@ -15,10 +15,11 @@ use crate::machine::{Missed, Misses, View};
 use crate::types::{ConsumerInfo, SeqInfo};
 
 impl Engine {
-    /// Takes a consumer into use, and describes it; one that was just created as it was before its first delivery.
+    /// Activates a consumer and returns its info. A newly created push consumer is described as it was before its first
+    /// delivery.
     pub(crate) fn take_into_use(&mut self, key: Key) -> oneshot::Receiver<Option<ConsumerInfo>> {
         self.activate(key);
-        // It may have been in use with nobody who wants messages.
+        // It may already have been active without a reservation.
         self.reserve_ahead(key);
         self.is_asked_for(key);
         let wall_ns = self.parts.clock.wall_ns();
@@ -36,8 +37,8 @@ impl Engine {
         }
     }
 
-    /// Says where a consumer is as soon as the acknowledgements that this counts are committed, so that no later answer is behind
-    /// this one; `None`: there is none. If it does not come to that, the answer is dropped.
+    /// Returns the consumer's info once the acks that it reflects are committed, so that no later response is behind it. `None`
+    /// if the consumer does not exist. If the commit fails, the sender is dropped.
     pub(crate) fn describe(&mut self, key: Key) -> oneshot::Receiver<Option<ConsumerInfo>> {
         let (tell, answer) = oneshot::channel();
         self.describe_to(key, tell, Misses::default());
@@ -72,7 +73,7 @@ impl Engine {
         }
     }
 
-    /// Somebody listens to the consumer's deliver subject.
+    /// Whether the consumer's deliver subject has a subscriber.
     pub(crate) fn is_bound(&mut self, key: Key) -> bool {
         let push = self
             .consumers
@@ -81,7 +82,7 @@ impl Engine {
         push.is_some_and(|push| self.parts.outlet.has_interest(&push.to.account, &push.to.subject))
     }
 
-    /// A stream's configuration changed.
+    /// Applies a stream's updated configuration to its active consumers.
     pub(super) fn stream_reconfigured(&mut self, stream: StreamId) {
         let machine = Arc::clone(&self.parts.machine);
         let retention = machine.with(|view| Some(view.stream(stream)?.config.retention));
@@ -94,12 +95,12 @@ impl Engine {
         self.recheck(stream);
     }
 
-    /// Where a consumer is, whether it is in use or not. `None`: there is none.
+    /// Returns a consumer's info, whether it is active or not. May block on disk. `None` if it does not exist.
     pub(crate) fn info(&mut self, key: Key) -> Option<ConsumerInfo> {
         self.look_at(key, true).0
     }
 
-    /// The same; unless it `waits` for the disk, it may miss something.
+    /// Builds a consumer's info. Unless `may_block` is set, reports a cache miss instead of reading from disk.
     fn look_at(&mut self, key: Key, waits: bool) -> (Option<ConsumerInfo>, Option<Missed>) {
         let Some(handle) = self.stream(key.0) else {
             return (None, None);

@@ -1,4 +1,4 @@
-//! What comes into an engine from other threads.
+//! The engine's inbox, through which other threads send it input.
 
 use std::sync::Arc;
 
@@ -12,22 +12,22 @@ use crate::handle::StreamRef;
 use crate::queue::Queue;
 use crate::types::{Ack, PullRequest};
 
-/// Above this, those who send are held back.
+/// Queued bytes at which senders get backpressure.
 const FULL_BYTES: usize = 8 << 20;
 
-/// Above this, pulls and acknowledgements are dropped, as if the network had lost them.
+/// Queued bytes at which pulls and acks are dropped, as if the network had lost them.
 const DROP_BYTES: usize = 64 << 20;
 
-/// What one input costs beside its bytes.
+/// Fixed overhead charged for each queued input.
 const INPUT_BYTES: usize = 128;
 
-/// A consumer among all of a group.
+/// Identifies a consumer within a group.
 pub(crate) type Key = (StreamId, ConsumerId);
 
-/// Something to do in the engine.
+/// A closure to run on the engine's task.
 pub(crate) type Work = Box<dyn FnOnce(&mut Engine) + Send>;
 
-/// What a client or the service wants of the engine.
+/// A request to the engine from a client or the stream service.
 pub(crate) enum Input {
     Pull {
         stream: StreamRef,
@@ -48,7 +48,7 @@ pub(crate) enum Input {
     Do(Work),
 }
 
-/// The way into one group's engine, from any thread.
+/// Thread-safe handle to the input queue of one group's engine.
 #[derive(Clone, Default)]
 pub(crate) struct Desk {
     queue: Arc<Queue<Input>>,
@@ -56,7 +56,7 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
-    /// So much waits that clients are to be held back.
+    /// Whether clients should get backpressure.
     pub(crate) fn is_full(&self) -> bool {
         self.queue.waiting_bytes() >= FULL_BYTES
     }
@@ -100,14 +100,14 @@ impl Desk {
         );
     }
 
-    /// Has the engine do something in its next turn.
+    /// Runs `work` in the engine's next turn, unless the inbox is closed.
     pub(crate) fn run(&self, work: impl FnOnce(&mut Engine) + Send + 'static) {
         if !self.queue.is_closed() {
             self.queue.push(Input::Do(Box::new(work)), INPUT_BYTES, &[]);
         }
     }
 
-    /// The machine changed.
+    /// Wakes the engine after the state machine has changed.
     pub(crate) fn wake(&self) {
         self.queue.wake();
     }
@@ -124,7 +124,7 @@ impl Desk {
         self.queue.close();
     }
 
-    /// Takes something in again, for another engine: the one before has ended.
+    /// Discards the input left by the previous engine, and reopens the inbox for a new one.
     pub(crate) fn reopen(&self) {
         while self.queue.pop().is_some() {}
         self.queue.reopen();

@@ -1,8 +1,10 @@
-//! Consumers at work: one task a group.
+//! The consumer engine: one task per group, which runs the group's consumers on its leader.
 //!
-//! Owns the runtime state of the consumers that are in use: who waits for messages, what is delivered and not
-//! acknowledged, timers. The machine's state is behind it: progress is proposed in batches, deliveries are reserved
-//! ahead, and a restart takes what was reserved as delivered. A consumer that nobody uses has no runtime state.
+//! Owns the runtime state of active consumers: waiting pull requests, unacknowledged deliveries and timers. The replicated state
+//! lags behind it: progress is proposed in batches, deliveries are reserved in advance, and a restart treats reserved messages
+//! as delivered. Idle consumers have no runtime state.
+//!
+//! A *turn* is one iteration of the engine's event loop. A *slice* is a batch of deliveries for one consumer.
 
 mod acks;
 mod active;
@@ -58,19 +60,19 @@ use crate::proposer::{Door, Way};
 use crate::readers::Readers;
 use crate::registry::Registry;
 
-/// Inputs that are taken in one turn.
+/// Maximum inputs processed in one turn of the event loop.
 const INPUTS_A_TURN: usize = 1024;
 
-/// Slices that are delivered in one turn.
+/// Maximum delivery batches (slices) in one turn of the event loop.
 const SLICES_A_TURN: usize = 16;
 
-/// After this time of delivering no further slice is begun: others wait for the thread.
+/// Time budget for deliveries in one turn. No slice starts after it, because other tasks share the thread.
 const TURN_NS: u64 = 2_000_000;
 
-/// What an engine works with.
+/// The engine's dependencies.
 pub(crate) struct Parts {
     pub(crate) group: u32,
-    /// This node leads the group in this term.
+    /// The Raft term in which this node leads the group.
     pub(crate) term: u64,
     pub(crate) way: Arc<Way>,
     pub(crate) machine: Arc<GroupMachine>,
@@ -83,49 +85,49 @@ pub(crate) struct Parts {
     pub(crate) readers: Readers,
 }
 
-/// What may be due.
+/// The kinds of engine timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Timer {
     Consumer(Key),
-    /// Messages of a stream reach their age.
+    /// A stream's oldest messages reach `max_age`.
     Expire(StreamId),
     /// Replaces `Expire` for a stream with per-message TTLs or schedules.
     Deadline(StreamId),
-    /// Progress that was not urgent is proposed.
+    /// Proposes non-urgent consumer progress.
     Progress,
 }
 
-/// Why an engine ends.
+/// Reason for the engine to exit.
 enum End {
-    /// The desk is closed.
+    /// The engine's inbox was closed.
     Closed,
-    /// This node does not lead the group any more.
+    /// This node lost leadership of the group.
     Lost,
 }
 
-/// All consumers in use of one group.
+/// Runs the active consumers of one group.
 pub(crate) struct Engine {
     parts: Parts,
     consumers: HashMap<Key, Box<Consumer>, foldhash::fast::FixedState>,
-    /// Those in use, by the names that clients use.
+    /// Active consumers by stream and name.
     names: HashMap<(StreamId, Box<str>), Key, foldhash::fast::FixedState>,
     by_stream: HashMap<StreamId, Vec<Key>, foldhash::fast::FixedState>,
-    /// Streams that are about to leave the group.
+    /// Streams that are about to move to another group.
     leaving: HashSet<StreamId>,
-    /// Those that may have something to deliver, in the order of their turns.
+    /// Round-robin queue of consumers that may have messages to deliver.
     ready: VecDeque<Key>,
     reading: Reading,
     rounds: deadlines::Rounds,
     timers: Timers<Timer>,
-    /// Those with news for the machine.
+    /// Consumers with progress that has not been proposed yet.
     dirty: BTreeSet<Key>,
-    /// The last of them that was proposed: those behind it are next.
+    /// The last dirty consumer that was proposed. The next proposal continues after it.
     last_proposed: Option<Key>,
     proposal: Option<Proposal>,
-    /// Nothing is proposed before this, on the steady clock: the last proposal was not committed.
+    /// Earliest monotonic time for the next proposal; delays the retry after a failed one.
     progress_not_before_ns: u64,
     sleep: Option<(u64, Sleep)>,
-    /// The steady clock at the begin of the turn.
+    /// Monotonic time at the start of the current turn.
     now_ns: u64,
 }
 
@@ -150,8 +152,7 @@ impl Engine {
         }
     }
 
-    /// Runs until the desk is closed, and then until all progress is committed; or until `lost` says that this node does
-    /// not lead the group any more.
+    /// Runs until the inbox is closed and all progress is committed, or until `lost` signals the loss of leadership.
     pub(crate) async fn run(mut self, lost: impl Future<Output = ()>) {
         self.now_ns = self.parts.clock.steady_ns();
         self.start();
@@ -167,7 +168,7 @@ impl Engine {
     }
 
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        // A process that stood still for a while may wake up here, when others follow another leader.
+        // After a process stall, another node may already be the leader.
         if !self.parts.way.leads_now() {
             return Poll::Ready(End::Lost);
         }
@@ -177,8 +178,8 @@ impl Engine {
             self.poll_rest(cx);
             return Poll::Pending;
         }
-        // What was applied before somebody spoke is known before that is heard: who was told that a consumer is gone, and then
-        // pulls, meets it no more.
+        // Count the inputs before processing state changes, so that each input sees everything applied before it was sent. For
+        // example, a pull sent after a consumer's deletion was confirmed must not find that consumer.
         let spoken = self.parts.desk.queue().len().min(INPUTS_A_TURN);
         self.take_changes();
         let more = self.take_inputs(spoken);
@@ -195,7 +196,7 @@ impl Engine {
         Poll::Pending
     }
 
-    /// True: there is more.
+    /// Processes up to `count` inputs. Returns whether more are queued.
     fn take_inputs(&mut self, count: usize) -> bool {
         for _ in 0..count {
             let Some(input) = self.parts.desk.queue().pop() else {
@@ -240,7 +241,7 @@ impl Engine {
         }
     }
 
-    /// Ready when something is due.
+    /// Returns `Ready` when the next timer is due.
     fn poll_sleep(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(next) = self.timers.next() else {
             self.sleep = None;
@@ -255,7 +256,7 @@ impl Engine {
         }
     }
 
-    /// The consumer may have something to deliver.
+    /// Schedules the consumer for delivery, unless it already is.
     fn make_ready(&mut self, key: Key) {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && !std::mem::replace(&mut consumer.is_ready, true)

@@ -1,4 +1,4 @@
-//! Streams that leave the group, and streams that came to it.
+//! Stops and starts the consumers of streams that move between groups.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use crate::command::{ConsumerId, StreamId};
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::types::{PullRequest, Said};
 
-/// Time after which a request for a stream that moves is looked at again.
+/// Delay before retrying a pull request for a moving stream.
 const AGAIN: Duration = Duration::from_millis(50);
 
 impl Engine {
-    /// The stream is about to leave: nothing more is delivered, and what is known of its consumers is committed. Who waits
-    /// does so where it is then.
+    /// Prepares a stream to move out: stops its deliveries and proposes its consumers' progress. Waiting pull requests are
+    /// retried wherever the stream is by then.
     pub(crate) fn leave(&mut self, stream: StreamId) {
         self.leaving.insert(stream);
         for key in self.keys_of(stream) {
@@ -29,7 +29,7 @@ impl Engine {
         self.flush_progress();
     }
 
-    /// All that is known of the stream's consumers is committed.
+    /// Whether all progress of the stream's consumers is committed.
     pub(crate) fn has_said_all(&self, stream: StreamId) -> bool {
         let has_news = |key: &Key| {
             self.consumers
@@ -39,7 +39,7 @@ impl Engine {
         self.proposal.is_none() && !self.keys_of(stream).iter().any(has_news)
     }
 
-    /// It does not leave.
+    /// Resumes deliveries after a move was aborted.
     pub(crate) fn stay(&mut self, stream: StreamId) {
         if self.leaving.remove(&stream) {
             for key in self.keys_of(stream) {
@@ -52,7 +52,7 @@ impl Engine {
         !self.leaving.is_empty() && self.leaving.contains(&stream)
     }
 
-    /// The stream is not here any more, or not yet: another group's engine goes on.
+    /// Deactivates the consumers of a stream that this group does not serve: it is frozen, or still arriving.
     pub(super) fn stream_left(&mut self, stream: StreamId) {
         self.leaving.remove(&stream);
         self.timers.set(Timer::Expire(stream), None);
@@ -62,7 +62,7 @@ impl Engine {
         }
     }
 
-    /// The stream is here, and its name is known: consumers that need no client are at work.
+    /// Activates the consumers that must run without a client request, once this group serves the stream.
     pub(crate) fn stream_came(&mut self, stream: StreamId) {
         self.stay(stream);
         let ids: Vec<ConsumerId> = self.parts.machine.with(|view| {
@@ -73,8 +73,8 @@ impl Engine {
         self.take_up(stream, &ids);
     }
 
-    /// Consumers that are new, or have another configuration. Who asked for that may have done so at another node, which led the
-    /// group before.
+    /// Handles created or updated consumers. The request may have gone to a previous leader, so the service may not notify this
+    /// engine.
     pub(super) fn consumers_configured(&mut self, stream: StreamId, ids: &[ConsumerId]) {
         for id in ids {
             self.reconfigure((stream, *id));
@@ -82,7 +82,7 @@ impl Engine {
         self.take_up(stream, ids);
     }
 
-    /// Takes those into use that need no client to be at work.
+    /// Activates those of `ids` that must run without a client request.
     fn take_up(&mut self, stream: StreamId, ids: &[ConsumerId]) {
         let at_work: Vec<ConsumerId> = self.parts.machine.with(|view| {
             let state = view.stream(stream);
@@ -94,7 +94,7 @@ impl Engine {
         }
     }
 
-    /// A request for a stream that moves comes again in a moment, and finds where it is by then.
+    /// Retries a pull request for a moving stream after a short delay, wherever the stream is by then.
     pub(super) fn turn_away(&self, stream: &StreamRef, name: &str, request: PullRequest) {
         self.come_again(ConsumerRef::new(stream.clone(), name.into()), request);
     }
@@ -114,7 +114,7 @@ impl Engine {
         });
     }
 
-    /// The stream is in the machine, and on its way.
+    /// Whether the stream is moving into or out of this group.
     pub(super) fn is_on_its_way(&self, stream: StreamId) -> bool {
         let is_away = self
             .parts

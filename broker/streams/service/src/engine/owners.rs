@@ -1,7 +1,7 @@
-//! Whose the messages of a queue are: what was delivered belongs to the inbox that it went to. When nobody listens there any more,
-//! it comes back at once and in its old place, whatever time there was to acknowledge it.
+//! Ownership of queue deliveries: a delivered message belongs to the inbox that it was sent to. When that inbox loses its
+//! subscriber, the message is requeued immediately in its original position, regardless of the ack wait.
 //!
-//! Nothing of this is stored. Behind a change of the leader those that are still at work say so, and the rest comes back.
+//! Ownership is not persisted. After a leader change, owners claim their messages, and the unclaimed ones are requeued.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
@@ -16,17 +16,18 @@ use crate::config::{ConsumerConfig, OWNED_KEY, Retention};
 use crate::machine::StreamState;
 use crate::types::{Ack, AckKind, Window};
 
-/// Time between two looks at who listens, and what a look may cost a consumer on average.
+/// Minimum interval between checks that owners still subscribe. With many consumers, it grows by
+/// `CHECK_INTERVAL_PER_CONSUMER_NS` for each.
 const LOOK_NS: u64 = 100_000_000;
 const LOOK_SHARE_NS: u64 = 20_000;
 
-/// How long the owners of what an earlier leader delivered may take to say that they have it.
+/// Time that owners have to claim a previous leader's deliveries.
 const CLAIMS_NS: u64 = 2_000_000_000;
 
-/// How long whoever got a message and is not done with it may take to say so: between nodes deliveries may be lost.
+/// Time within which a delivery must be acknowledged or claimed. After it, the delivery is presumed lost between nodes.
 const HEARD_NS: u64 = 5_000_000_000;
 
-/// Messages that are remembered although they are settled, before these are forgotten.
+/// Number of entries for settled messages that are tolerated before a cleanup.
 const STALE: usize = 1024;
 
 fn is_owned(config: &ConsumerConfig) -> bool {
@@ -34,7 +35,7 @@ fn is_owned(config: &ConsumerConfig) -> bool {
     value.is_some_and(|value| &**value == "true")
 }
 
-/// The consumer of a queue. `None`: the stream is none.
+/// Returns the stream's only consumer if the stream is a queue.
 pub(super) fn queue_of(stream: &StreamState) -> Option<ConsumerId> {
     let mut consumers = stream.consumers();
     let consumer = consumers
@@ -47,16 +48,16 @@ pub(super) fn queue_of(stream: &StreamState) -> Option<ConsumerId> {
 /// The owners of one consumer's deliveries.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
-    /// What each has, in the order in which it was sent: the consumer's sequence and the stream's.
+    /// Each inbox's deliveries in the order sent, as consumer sequence and stream sequence.
     held: HashMap<Bytes, BTreeSet<(u64, u64)>, FixedState>,
     of: HashMap<u64, Owner, FixedState>,
-    /// Those in `held` that are no longer consumers.
+    /// Inboxes that still hold messages but have stopped consuming.
     withdrawn: HashSet<Bytes, FixedState>,
-    /// Deliveries that nobody may have got, with their times.
+    /// Deliveries to check for a claim, oldest first, as delivery time and stream sequence.
     unheard: VecDeque<(u64, u64)>,
-    /// When it is looked next whether they listen.
+    /// Monotonic time of the next check that owners still subscribe.
     look_ns: u64,
-    /// Until then, what has no owner waits for one.
+    /// Deadline for claiming a previous leader's deliveries.
     claims_end_ns: Option<u64>,
     /// The highest stream sequence that was sent, and its inbox.
     highest: (u64, Bytes),
@@ -69,22 +70,22 @@ struct Owner {
     inbox: Bytes,
     consumer_seq: u64,
     took_ns: u64,
-    /// It has said that it got the message.
+    /// Whether the owner has confirmed that it received the message.
     is_heard: bool,
 }
 
 impl Owners {
-    /// `None`: its deliveries have none.
+    /// Returns `None` unless the configuration enables delivery ownership.
     pub(super) fn of_config(config: &ConsumerConfig) -> Option<Box<Self>> {
         is_owned(config).then(Box::default)
     }
 
-    /// An earlier leader has delivered something.
+    /// Starts the period in which owners can claim a previous leader's deliveries.
     pub(super) fn await_claims(&mut self, now_ns: u64) {
         self.claims_end_ns = Some(now_ns + CLAIMS_NS);
     }
 
-    /// Who listens at `inbox` has the message now.
+    /// Makes `inbox` the owner of a delivery.
     pub(super) fn took(&mut self, (seq, consumer_seq): (u64, u64), inbox: &Bytes, now_ns: u64) {
         self.let_go(seq);
         if self.highest.1 != *inbox {
@@ -109,7 +110,7 @@ impl Owners {
         }
     }
 
-    /// Messages that a reader takes beyond those that are on their way to it.
+    /// A reader's remaining credit: its window minus the deliveries in flight to it.
     pub(super) fn room_of(&self, inbox: &Bytes, window: Window) -> u64 {
         let held = self.held.get(inbox).into_iter().flatten();
         let coming = held
@@ -118,7 +119,7 @@ impl Owners {
         window.room.saturating_sub(coming.count() as u64)
     }
 
-    /// The message is acknowledged, or to be somebody else's.
+    /// Removes the owner of a message that was settled or requeued.
     pub(super) fn let_go(&mut self, seq: u64) {
         let Some(owner) = self.of.remove(&seq) else {
             return;
@@ -132,7 +133,7 @@ impl Owners {
         }
     }
 
-    /// What owners would say to another leader.
+    /// Builds a claim for each owned delivery, for forwarding to the next leader.
     pub(super) fn claims(&self, pending: &Pending) -> impl Iterator<Item = Ack> {
         self.of.iter().filter_map(|(&seq, owner)| {
             let unacked = pending.get(seq)?;
@@ -147,12 +148,13 @@ impl Owners {
         })
     }
 
-    /// The consumers that have messages.
+    /// The inboxes that hold messages and are still consuming.
     pub(super) fn inboxes(&self) -> impl Iterator<Item = &Bytes> {
         self.held.keys().filter(|inbox| !self.withdrawn.contains(*inbox))
     }
 
-    /// Returns the messages that were sent after the delivery `seen`, and so reach no client.
+    /// Marks an inbox as no longer consuming. Returns the unclaimed messages sent after the delivery `seen`, which reach no
+    /// client.
     fn withdraw(&mut self, inbox: &Bytes, seen: u64) -> Vec<u64> {
         let Some(held) = self.held.get(inbox) else {
             return Vec::new();
@@ -172,17 +174,17 @@ impl Owners {
         self.look_ns = 0;
     }
 
-    /// Who listens there has messages.
+    /// Whether the inbox owns any messages.
     pub(super) fn has(&self, inbox: &Bytes) -> bool {
         self.held.contains_key(inbox)
     }
 
-    /// Messages that somebody has.
+    /// Number of owned messages.
     pub(super) fn count(&self) -> usize {
         self.of.len()
     }
 
-    /// Who has something of an earlier leader may still say so.
+    /// Whether a previous leader's deliveries can still be claimed.
     pub(super) fn awaits_claims(&self) -> bool {
         self.claims_end_ns.is_some()
     }
@@ -199,14 +201,14 @@ impl Owners {
         self.of.contains_key(&seq)
     }
 
-    /// Whoever listens at the inbox got the message.
+    /// Records that `inbox` received the message, if it is the owner.
     fn heard(&mut self, seq: u64, inbox: &Bytes) {
         if let Some(owner) = self.of.get_mut(&seq).filter(|owner| owner.inbox == *inbox) {
             owner.is_heard = true;
         }
     }
 
-    /// Deliveries that were lost on their way.
+    /// Releases and returns the deliveries that were not claimed in time.
     fn unheard(&mut self, now_ns: u64) -> Vec<u64> {
         let mut lost = Vec::new();
         while let Some(&(took_ns, seq)) = self.unheard.front()
@@ -227,7 +229,7 @@ impl Owners {
         look_ns.into_iter().chain(self.claims_end_ns).min()
     }
 
-    /// Messages that are nobody's any more, ascending.
+    /// Releases and returns, in ascending order, the messages whose owner has unsubscribed or did not claim them in time.
     fn abandoned(&mut self, now_ns: u64, pending: &Pending, listens: impl Fn(&Bytes) -> bool) -> Vec<u64> {
         let gone: Vec<Bytes> = self
             .held
@@ -260,7 +262,7 @@ impl Owners {
     }
 }
 
-/// A subject has one more token than an inbox.
+/// Whether `subject` is `inbox` followed by further tokens.
 fn is_below(subject: &[u8], inbox: &[u8]) -> bool {
     subject
         .strip_prefix(inbox)
@@ -268,7 +270,8 @@ fn is_below(subject: &[u8], inbox: &[u8]) -> bool {
 }
 
 impl Engine {
-    /// A reader has stopped consuming. It keeps what it had received up to the delivery `seen`.
+    /// Handles a reader that has stopped consuming. It keeps what it had received up to the delivery `seen`; the rest is
+    /// requeued.
     pub(super) fn withdraw(&mut self, key: Key, inbox: &Bytes, seen: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -290,7 +293,7 @@ impl Engine {
         self.make_ready(key);
     }
 
-    /// Takes back what belongs to those who are gone.
+    /// Requeues messages whose owner has unsubscribed or did not claim them in time.
     pub(super) fn look_for_owners(&mut self, key: Key) {
         let (now_ns, consumers) = (self.now_ns, self.consumers.len() as u64);
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -313,7 +316,7 @@ impl Engine {
         }
     }
 
-    /// Who gives a message back has it. That of another delivery counts no more.
+    /// Whether a nak comes from the message's current owner and refers to its current delivery. Always true without ownership.
     pub(super) fn is_of_owner(&self, key: Key, ack: &Ack) -> bool {
         let Some(consumer) = self
             .consumers
@@ -344,7 +347,8 @@ impl Engine {
         }
     }
 
-    /// The message is under way to somebody else: it is done when that one says so. Whoever wants to know asks again.
+    /// Whether the message is now owned by another reader than the sender of `ack`. Such an ack is ignored, and a sender that
+    /// needs a confirmation retries.
     pub(super) fn is_anothers(&self, key: Key, ack: &Ack) -> bool {
         let is_anothers = || {
             let consumer = self.consumers.get(&key)?;
@@ -367,7 +371,8 @@ impl Engine {
         is_anothers().unwrap_or(false)
     }
 
-    /// Somebody says that a message has come to its inbox, perhaps from an earlier leader. False: this consumer's have no owners.
+    /// Handles an inbox's claim that it received a delivery, possibly from a previous leader. Returns `false` if the ack is not
+    /// a claim: it has no inbox, or the consumer has no ownership.
     pub(super) fn claim(&mut self, key: Key, ack: &Ack) -> bool {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;

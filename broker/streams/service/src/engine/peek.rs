@@ -1,4 +1,4 @@
-//! Which messages of a queue are ready, without changing its delivery state.
+//! Finds a queue's ready messages without changing its delivery state.
 
 use std::sync::Arc;
 
@@ -42,7 +42,8 @@ impl Consumer {
             .collect()
     }
 
-    /// An acknowledged message stays in the stream until its removal is committed.
+    /// Whether the message is ready. Being in the stream is not enough, since an acknowledged message stays there until its
+    /// removal is committed.
     fn would_deliver(&self, seq: u64) -> bool {
         match (self.pending.get(seq), &self.ranks) {
             (Some(unacked), _) => unacked.is_queued(),

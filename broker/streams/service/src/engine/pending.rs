@@ -1,24 +1,24 @@
-//! Messages that were delivered and not acknowledged: until when, how often, and which are to be delivered again.
+//! Tracks unacknowledged deliveries: their deadlines, delivery counts and the redelivery queue.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::ops::RangeInclusive;
 
-/// Stale deadlines that are kept before the heap is made anew.
+/// Number of stale deadlines that are tolerated before the heap is rebuilt.
 const STALE: usize = 1024;
 
-/// One message that waits for its acknowledgement.
+/// A delivered message that awaits its acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unacked {
     /// Consumer sequence of its first delivery.
     pub(super) consumer_seq: u64,
     /// Deliveries so far.
     pub(super) count: u64,
-    /// When it is delivered again.
+    /// Monotonic time at which the ack wait ends.
     deadline_ns: u64,
-    /// It waits to be delivered again.
+    /// Whether it is due for redelivery.
     queued: bool,
-    /// It stands in the queue, also when it waits for a later time meanwhile.
+    /// Whether the redelivery queue has an entry for it. The entry remains if the redelivery is deferred.
     in_again: bool,
 }
 
@@ -27,27 +27,27 @@ impl Unacked {
         self.queued
     }
 
-    /// When it was last delivered, if that gave it `wait_ns`.
+    /// Time of the last delivery, assuming that its ack wait was `wait_ns`.
     pub(super) fn delivered_ns(&self, wait_ns: u64) -> u64 {
         self.deadline_ns.saturating_sub(wait_ns)
     }
 }
 
-/// All of a consumer's, by stream sequence.
+/// A consumer's unacknowledged messages, by stream sequence.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     unacked: BTreeMap<u64, Unacked>,
-    /// Deadlines, soonest first. One that is not its message's own any more means nothing.
+    /// Min-heap of deadline and sequence. Entries that no longer match their message's deadline are ignored.
     deadlines: BinaryHeap<Reverse<(u64, u64)>>,
     again: VecDeque<u64>,
-    /// The same in the order of the stream, where that is kept.
+    /// Replaces `redelivery_queue` if redeliveries must follow stream order.
     in_order: Option<BTreeSet<u64>>,
     redelivered: usize,
     queued: usize,
 }
 
 impl Pending {
-    /// What comes again does so in the order of the stream, not in the order in which it came back.
+    /// Makes redeliveries follow stream order instead of the order of requeueing.
     pub(super) fn keep_order(&mut self) {
         self.in_order = Some(BTreeSet::new());
     }
@@ -60,12 +60,12 @@ impl Pending {
         self.unacked.is_empty()
     }
 
-    /// Messages that were delivered more than once.
+    /// Number of messages that were delivered more than once.
     pub(super) fn redelivered(&self) -> usize {
         self.redelivered
     }
 
-    /// Messages that wait to be delivered again.
+    /// Number of messages that are due for redelivery.
     pub(super) fn queued(&self) -> usize {
         self.queued
     }
@@ -74,7 +74,7 @@ impl Pending {
         self.unacked.get(&seq)
     }
 
-    /// The lowest of them.
+    /// The pending message with the lowest sequence.
     pub(super) fn first(&self) -> Option<(u64, &Unacked)> {
         self.unacked.iter().next().map(|(&seq, unacked)| (seq, unacked))
     }
@@ -83,7 +83,7 @@ impl Pending {
         self.unacked.keys().copied()
     }
 
-    /// The message was delivered for the `count`th time.
+    /// Records the `count`th delivery of a message.
     pub(super) fn delivered(&mut self, seq: u64, consumer_seq: u64, count: u64, deadline_ns: u64) {
         let unacked = self.unacked.entry(seq).or_insert(Unacked {
             consumer_seq,
@@ -104,7 +104,7 @@ impl Pending {
         self.set_deadline(seq, deadline_ns);
     }
 
-    /// Its last delivery does not count.
+    /// Decrements a message's delivery count, for a delivery that reached no client.
     pub(super) fn uncount(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq) {
             self.redelivered -= usize::from(unacked.count == 2);
@@ -119,7 +119,7 @@ impl Pending {
         }
     }
 
-    /// Changes when the message is delivered again; it no longer waits for that now.
+    /// Sets a message's redelivery deadline, and cancels an immediate redelivery.
     pub(super) fn set_deadline(&mut self, seq: u64, deadline_ns: u64) {
         let Some(unacked) = self.unacked.get_mut(&seq) else {
             return;
@@ -139,7 +139,8 @@ impl Pending {
         }
     }
 
-    /// Gives each message another deadline, by its deliveries and the one before. What waits to be delivered again has none.
+    /// Recomputes each deadline as `moved(delivery count, old deadline)`, except for messages that are already due for
+    /// redelivery.
     pub(super) fn move_deadlines(&mut self, moved: impl Fn(u64, u64) -> u64) {
         let waits = self.unacked.iter().filter(|(_, unacked)| !unacked.queued);
         let deadlines: Vec<_> = waits
@@ -150,7 +151,6 @@ impl Pending {
         }
     }
 
-    /// The message waits for nothing any more.
     pub(super) fn remove(&mut self, seq: u64) -> Option<Unacked> {
         let unacked = self.unacked.remove(&seq)?;
         if let Some(again) = self.in_order.as_mut().filter(|_| unacked.in_again) {
@@ -160,7 +160,7 @@ impl Pending {
         Some(unacked)
     }
 
-    /// The same for all of a range: their sequences, ascending.
+    /// Removes the messages in `range`, and returns their sequences in ascending order.
     pub(super) fn remove_range(&mut self, range: RangeInclusive<u64>) -> Vec<u64> {
         let removed: Vec<u64> = self.unacked.range(range).map(|(&seq, _)| seq).collect();
         for &seq in &removed {
@@ -179,7 +179,7 @@ impl Pending {
         }
     }
 
-    /// Deliver it again as soon as possible.
+    /// Queues a message for redelivery as soon as possible.
     pub(super) fn queue(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq)
             && !std::mem::replace(&mut unacked.queued, true)
@@ -194,7 +194,7 @@ impl Pending {
         }
     }
 
-    /// The next message to deliver again, with how often it was delivered. It stays queued until it is delivered.
+    /// Pops the next message that is due for redelivery. It still counts as queued until it is delivered.
     pub(super) fn next_queued(&mut self) -> Option<(u64, Unacked)> {
         while let Some(seq) = self.next_again() {
             if let Some(unacked) = self.unacked.get_mut(&seq) {
@@ -207,7 +207,7 @@ impl Pending {
         None
     }
 
-    /// The first message to deliver again.
+    /// Returns the next message that is due for redelivery, without popping it.
     pub(super) fn first_queued(&mut self) -> Option<(u64, Unacked)> {
         let first = self.next_queued()?;
         self.put_back(first.0);
@@ -221,7 +221,7 @@ impl Pending {
         }
     }
 
-    /// Puts back what [`next_queued`](Pending::next_queued) gave and was not delivered.
+    /// Returns a message from [`next_queued`](PendingAcks::next_queued) to the front of the queue, because it was not delivered.
     pub(super) fn put_back(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq)
             && !std::mem::replace(&mut unacked.in_again, true)
@@ -233,7 +233,8 @@ impl Pending {
         }
     }
 
-    /// Messages whose time is over at `now_ns`, ascending. Each is to be queued, delayed or removed.
+    /// Returns the messages whose ack wait has ended at `now_ns`, in ascending order. The caller must queue, defer or remove
+    /// each.
     pub(super) fn expired(&mut self, now_ns: u64) -> Vec<u64> {
         let mut expired = Vec::new();
         while let Some(&Reverse((deadline_ns, seq))) = self.deadlines.peek() {
@@ -250,7 +251,7 @@ impl Pending {
         expired
     }
 
-    /// When the next message's time is over.
+    /// The earliest ack deadline.
     pub(super) fn next_deadline(&mut self) -> Option<u64> {
         while let Some(&Reverse((deadline_ns, seq))) = self.deadlines.peek() {
             if self.is_current(seq, deadline_ns) {
@@ -261,7 +262,7 @@ impl Pending {
         None
     }
 
-    /// The last deadline of all.
+    /// The latest ack deadline.
     pub(super) fn last_deadline(&self) -> Option<u64> {
         self.unacked.values().map(|unacked| unacked.deadline_ns).max()
     }

@@ -1,4 +1,4 @@
-//! Which messages a consumer gets next.
+//! Selects the messages for a consumer's next delivery batch (slice), and counts its backlog.
 
 use super::consumer::Consumer;
 use super::input::Key;
@@ -6,56 +6,56 @@ use super::{Engine, ranks};
 use crate::machine::{Missed, Position, StreamState, View};
 use mainstem_storage::StorageError;
 
-/// Messages of one slice at most.
+/// Maximum messages in one delivery batch (slice).
 pub(super) const SLICE: usize = 256;
 
-/// Bytes of one slice, about.
+/// Approximate maximum size of one delivery batch (slice).
 const SLICE_BYTES: u64 = 256 << 10;
 
-/// Stream sequences that are reserved ahead.
+/// Number of stream sequences that are reserved ahead of delivery.
 const AHEAD: u64 = 2048;
 
-/// A message to deliver.
+/// A message selected for delivery.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pick {
     pub(super) position: Position,
-    /// How often it will have been delivered.
+    /// Delivery count, including this delivery.
     pub(super) count: u64,
-    /// It was not delivered before by this leader.
+    /// Whether the message is new to this consumer's runtime state, as opposed to pending and requeued.
     pub(super) is_new: bool,
-    /// Messages that wait for the consumer after this one.
+    /// Number of messages that remain for the consumer after this one.
     pub(super) pending: u64,
 }
 
-/// Why there are not more.
+/// The reason that a slice contains no more messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// There are no more.
+    /// No more messages are available.
     End,
-    /// There may be more.
+    /// The slice reached its limit; more messages may be available.
     Slice,
-    /// Too many wait for acknowledgement, or no waiting request may get the next one.
+    /// Delivery is blocked by `max_ack_pending`, by the replay pace, or because no waiting request may get the next message.
     Unacked,
-    /// Sequences up to this one have to be reserved first.
+    /// Sequences up to this one must be reserved first.
     Reserve(u64),
-    /// The next ones have to be read from the disk first.
+    /// The next messages must be read from disk or decompressed first.
     Unread,
 }
 
-/// The next messages of a consumer.
+/// The messages selected for a consumer's next slice.
 #[derive(Debug)]
 pub(super) struct Picks {
     pub(super) list: Vec<Pick>,
     pub(super) stop: Stop,
-    /// New messages that were in the list, and stay for the next one.
+    /// Number of new messages that were dropped from `list` and left for the next slice.
     pub(super) cut: u64,
-    /// Entries that hold what was cut off, and have to be read from the disk.
+    /// Log entries that must be read from disk for the messages left for the next slice.
     pub(super) unread: Vec<u64>,
     /// The next message and its entry, if a reader thread has to decompress it.
     pub(super) compressed: Option<(Position, bytes::Bytes)>,
-    /// Messages that were delivered as often as allowed, with that number.
+    /// Sequence and delivery count of messages that reached the delivery limit.
     pub(super) give_up: Vec<(u64, u64)>,
-    /// Messages that are not there any more.
+    /// Pending messages that were removed from the stream.
     pub(super) gone: Vec<u64>,
 }
 
@@ -66,7 +66,8 @@ impl Picks {
 }
 
 impl Engine {
-    /// What has to be read before it is known how many messages wait for the consumer, if there is such a thing.
+    /// Returns the cache miss to load before the consumer's backlog can be counted, with the bytes to read ahead, if there is
+    /// one.
     pub(super) fn miss_count(&mut self, key: Key) -> Option<(Missed, usize)> {
         let consumer = self.consumers.get_mut(&key)?;
         let (_, missed) = self.parts.machine.glance(|view| count_all(view, consumer));
@@ -75,7 +76,7 @@ impl Engine {
         Some((missed, ahead_bytes))
     }
 
-    /// Messages that wait for the consumer now.
+    /// Number of messages ready for the consumer, including redeliveries.
     pub(super) fn waiting_messages(&mut self, key: Key) -> u64 {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return 0;
@@ -86,7 +87,7 @@ impl Engine {
     }
 }
 
-/// At most `wanted` messages, and `bytes` of them where that is a limit.
+/// Selects up to `wanted` messages, redeliveries first. Stops once they total `max_bytes` or fill a slice.
 pub(super) fn collect(
     view: &mut View,
     consumer: &mut Consumer,
@@ -177,7 +178,7 @@ fn redeliveries(
     Ok(())
 }
 
-/// Messages that were not delivered yet: first those of the list of last messages, then what follows in the stream.
+/// Selects undelivered messages: first the last-per-subject list, then the rest of the stream.
 fn fresh(
     view: &mut View,
     consumer: &Consumer,
@@ -200,7 +201,7 @@ fn fresh(
             picks.stop = Stop::End;
             return Ok(passed);
         }
-        // One that is not there any more was removed meanwhile.
+        // A message without a position has been removed since the list was built.
         if let Some(position) = view.position(consumer.key.0, seq)?
             && !pick(consumer, picks, &position, &mut room, bytes)
         {
@@ -232,17 +233,17 @@ fn fresh(
     Ok(passed)
 }
 
-/// How far picking came.
+/// The consumer's position after the selected messages.
 struct Passed {
-    /// Where the next slice begins.
+    /// Stream sequence at which the next slice begins.
     next_seq: u64,
-    /// Messages of the list.
+    /// Number of entries consumed from the last-per-subject list.
     listed: usize,
-    /// Messages behind the list.
+    /// Number of other messages consumed.
     matched: u64,
 }
 
-/// Takes a message that was not delivered yet; false: it has to wait, and [`Picks::stop`] says why.
+/// Selects an undelivered message. Returns `false` if it must wait, with the reason in [`Picks::stop`].
 pub(super) fn pick(
     consumer: &Consumer,
     picks: &mut Picks,
@@ -274,19 +275,19 @@ pub(super) fn pick(
     true
 }
 
-/// What is known of how many messages wait behind a sequence, as long as nothing is removed there.
+/// Cached count of the matching messages from `next_seq` on. Valid until one of them is removed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Counted {
     next_seq: u64,
-    /// The stream's last sequence when it was counted.
+    /// The stream's last sequence at the time of the count.
     last_seq: u64,
-    /// Removals inside the stream until then.
+    /// The stream's number of interior deletions at the time of the count.
     removals: u64,
     count: u64,
 }
 
 impl Counted {
-    /// Nothing of what was counted was removed.
+    /// Whether none of the counted messages has been removed.
     fn holds(&self, stream: &StreamState) -> bool {
         if stream.first_seq > self.next_seq {
             return false;
@@ -298,7 +299,7 @@ impl Counted {
     }
 }
 
-/// Messages behind what was passed that match, and those that are left of the list of last messages.
+/// Counts the messages that remain after `cursor`: later matches, and the rest of the last-per-subject list.
 fn count_pending(view: &mut View, consumer: &mut Consumer, passed: &Passed) -> Result<u64, StorageError> {
     let listed = consumer.last_per_subject.len().saturating_sub(passed.listed) as u64;
     let (id, next_seq) = (consumer.key.0, passed.next_seq);
@@ -326,7 +327,7 @@ fn count_pending(view: &mut View, consumer: &mut Consumer, passed: &Passed) -> R
     Ok(listed + count)
 }
 
-/// The count with what was stored since; `None`: that is too much to go through.
+/// Adds the messages stored since to a cached count. `None` if there are too many to scan.
 fn with_new(
     view: &mut View,
     consumer: &Consumer,
@@ -351,7 +352,7 @@ fn with_new(
     Ok(Some(counted.count + new))
 }
 
-/// All that waits, when nothing is passed.
+/// Counts all messages that the consumer has not delivered yet.
 pub(super) fn count_all(view: &mut View, consumer: &mut Consumer) -> Result<u64, StorageError> {
     if let Some(ranks) = &consumer.ranks {
         return ranks.count(view, (consumer.key.0, &consumer.pending));
@@ -365,10 +366,12 @@ pub(super) fn count_all(view: &mut View, consumer: &mut Consumer) -> Result<u64,
 }
 
 impl Consumer {
-    /// The sequence up to which to reserve, where that is due. `needed`: a delivery waits for it.
+    /// Returns the sequence to reserve up to, if a new reservation is due. `needed` is the sequence that a delivery is waiting
+    /// for.
     pub(super) fn reservation(&self, needed: Option<u64>) -> Option<u64> {
         let up_to = match needed {
-            // What can be delivered once only is lost when it is reserved and not delivered: no more than is asked for then.
+            // With a limit of one delivery, a failover loses messages that were reserved but not delivered, so reserve only what
+            // is requested.
             _ if self.max_deliver() == Some(1) => needed? + self.appetite().0.clamp(1, AHEAD / 32) - 1,
             Some(seq) => seq + AHEAD,
             None if self.takes_acks() && self.next_seq + AHEAD / 2 > self.reserving => self.next_seq + AHEAD,
@@ -377,7 +380,7 @@ impl Consumer {
         Some(up_to).filter(|&up_to| up_to > self.reserving)
     }
 
-    /// New messages behind these picks, which were counted as delivered, were not.
+    /// Corrects the cached count for new messages that were selected but then left for the next slice.
     pub(super) fn count_again(&mut self, picks: &Picks) {
         let last = picks.list.iter().rev().find(|pick| pick.is_new);
         let is_next = last.is_none_or(|last| last.position.seq + 1 == self.next_seq);
@@ -390,15 +393,15 @@ impl Consumer {
         }
     }
 
-    /// Nothing beyond the last delivery was delivered, but for what an earlier leader may have: who takes up the consumer
-    /// next need not think so. False: nothing else is reserved.
+    /// Releases the unused part of the reservation, so that the next leader does not treat it as delivered. Sequences that a
+    /// previous leader may have delivered stay reserved. Returns whether anything was released.
     pub(super) fn takes_back_reserved(&mut self) -> bool {
         if self.ranks.is_some() && self.uncertain > 0 {
-            // Some of what an earlier leader may have delivered still waits behind more urgent messages.
+            // Messages that a previous leader may have delivered still wait behind others of higher priority.
             return false;
         }
         let delivered = self.delivered.stream.max(self.uncertain);
-        // What waits to be committed, or is about to be, counts as well.
+        // Include reservations that are not committed or proposed yet.
         let reserved = self.reserved.max(self.reserving).max(self.news.reserve);
         let takes_back = self.takes_acks() && reserved > delivered;
         if takes_back {

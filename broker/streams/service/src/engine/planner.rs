@@ -18,7 +18,7 @@ use crate::timed::{self, Directive, Pattern, SECOND_NS};
 use crate::unpack::{Found, find};
 
 const PROPOSAL_BYTES: usize = 64 << 10;
-/// The delay of a schedule that cannot fire.
+/// Retry delay for a schedule that fails to fire.
 const POSTPONE_NS: u64 = 10 * SECOND_NS;
 
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub(super) struct Planner {
 struct Loaded(Bytes, usize);
 
 impl Loaded {
-    /// `None` for a Kafka batch.
+    /// The message, or `None` for a Kafka batch.
     fn native(&self) -> Option<Native<'_>> {
         match find(&self.0, self.1) {
             Ok(Found::Message(native)) => Some(native),
@@ -59,7 +59,7 @@ impl Loaded {
 }
 
 impl Planner {
-    /// The proposals for expiry and for firings.
+    /// Builds two proposals: one for expiries and one for schedule firings.
     pub(super) fn plan(mut self) -> Result<(Proposal, Proposal), StorageError> {
         let due = self
             .machine
@@ -155,7 +155,7 @@ impl Planner {
         };
         let schedule = loaded.native().ok_or(Error::BadRequest)?;
         let header = |name: &str| headers::value(schedule.headers, name);
-        // A restored archive may hold anything.
+        // Validate again, since a restored archive may contain invalid schedules.
         let target = header(timed::TARGET)
             .filter(|target| timed::is_subject(target) && is_valid_literal(schedule.subject));
         let (Some(directive), Some(pattern), Some(target)) = (
@@ -214,7 +214,7 @@ impl Planner {
         Ok(())
     }
 
-    /// Looks again if the message is removed from the log while it is being read.
+    /// Locates and reads a message. Locates it again if its log entry is removed during the read.
     fn load(
         &mut self,
         locate: impl Fn(&mut View) -> Result<Option<Position>, StorageError>,

@@ -1,4 +1,4 @@
-//! Priority groups: which waiting request gets the next message.
+//! Priority groups: choosing which waiting pull request gets the next message.
 //!
 //! A pin is not replicated. After a failover or a stream move, its client gets status 423 and competes again.
 
@@ -18,7 +18,7 @@ const LOWEST_PRIORITY: i64 = 9;
 pub(super) struct Pin {
     pub(super) client: PinnedClient,
     group: String,
-    /// The client's last pull, on the steady clock.
+    /// Monotonic time of the pinned client's last pull.
     renewed_ns: u64,
 }
 
@@ -60,7 +60,8 @@ impl Consumer {
         None
     }
 
-    /// See [`Waiting::urgency`]. Requests without a group come last, and keep that place if the policy changes.
+    /// Computes a request's [`WaitingPull::effective_priority`]. Requests without a group come last, and keep that rank if the
+    /// policy changes.
     pub(super) fn urgency_of(&self, request: &PullRequest) -> i64 {
         match (self.config.priority_policy, &request.priority) {
             (PriorityPolicy::Prioritized, Some(asked)) => LOWEST_PRIORITY + 1 - asked.priority,
@@ -90,7 +91,8 @@ impl Consumer {
         }
     }
 
-    /// Before a delivery: ends the requests of former pins, and returns true if it pinned a new client.
+    /// Prepares a delivery: ends the requests that carry an outdated pin, and pins a client if none is. Returns whether it
+    /// pinned one.
     pub(super) fn offer_pin(&mut self, parts: &Parts, now_ns: u64) -> bool {
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
             return false;
@@ -142,7 +144,8 @@ impl Consumer {
 }
 
 impl Engine {
-    /// A client learns its pin from a message, so a pin that was offered without a delivery is withdrawn.
+    /// Announces a new pin if a message was delivered with it. Otherwise withdraws it, since a client learns its pin only from a
+    /// message.
     pub(super) fn settle_pin(&mut self, key: Key, was_delivered: bool) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -202,7 +205,8 @@ impl Waiting {
     }
 }
 
-/// Either threshold is enough, and a request without one is always served.
+/// Whether a request's overflow thresholds allow delivery. Either threshold is enough, and a request without one is always
+/// served.
 fn overflows(asked: &PullPriority, backlog: u64, unacked: u64) -> bool {
     let reaches = |count: u64, threshold: i64| threshold > 0 && count >= threshold.unsigned_abs();
     (asked.min_pending <= 0 && asked.min_ack_pending <= 0)

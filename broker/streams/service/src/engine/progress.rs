@@ -1,4 +1,4 @@
-//! Telling the machine how far consumers have come: in batches, one at a time.
+//! Replicates consumer progress in batches, with one proposal in flight at a time.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -15,19 +15,20 @@ use crate::command::{Command, Outcome, Progress};
 use crate::error::Error;
 use crate::proposer::Answer;
 
-/// A proposal is closed when it has about this many bytes.
+/// Approximate maximum size of a progress proposal.
 const PROPOSAL_BYTES: usize = 48 << 10;
 
-/// News that nobody waits for are proposed after this time.
+/// Delay before proposing progress that no client is waiting for.
 const LAZY_NS: u64 = 250_000_000;
 
-/// A consumer whose progress was not committed delivers nothing for this time.
+/// Time for which proposals and the affected consumers' deliveries pause after a failed proposal.
 const FAILED_NS: u64 = 250_000_000;
 
-/// Acknowledgements of one consumer that the next leader is told. Those beyond are lost, and their messages come again.
+/// Maximum acks, and claims, per consumer that are forwarded to the next leader. The rest are lost, and their messages are
+/// redelivered.
 const ACKS_BACK: usize = 65_536;
 
-/// Progress that was proposed and is not committed yet.
+/// The progress proposal in flight.
 pub(super) struct Proposal {
     answer: oneshot::Receiver<Answer>,
     consumers: Vec<Proposed>,
@@ -41,7 +42,7 @@ struct Proposed {
 }
 
 impl Engine {
-    /// Messages that a consumer is done with, as far as that is not committed.
+    /// Sequences that the consumer has acknowledged, but whose acks are not committed yet.
     pub(super) fn done_uncommitted(&self, key: Key) -> impl Iterator<Item = u64> {
         let in_flight = self.proposal.iter().flat_map(|proposal| &proposal.consumers);
         let in_flight = in_flight.filter(move |of| of.key == key).map(|of| &of.news);
@@ -50,7 +51,7 @@ impl Engine {
             .flat_map(|&(first, last)| first..=last)
     }
 
-    /// Takes what became of the last proposal, and makes the next one.
+    /// Handles the outcome of the proposal in flight, and starts the next one.
     pub(super) fn poll_progress(&mut self, cx: &mut Context<'_>) {
         loop {
             if let Some(proposal) = &mut self.proposal {
@@ -65,7 +66,7 @@ impl Engine {
         }
     }
 
-    /// Proposes also what nobody waits for.
+    /// Proposes all progress, including the non-urgent.
     pub(super) fn flush_progress(&mut self) {
         if self.proposal.is_none() {
             self.propose(true);
@@ -74,7 +75,7 @@ impl Engine {
         }
     }
 
-    /// Answers when all acknowledgements that the answer counts are committed.
+    /// Responds to an info request once all acks that its response reflects are committed.
     pub(super) fn tell_when_committed(&mut self, key: Key, asked: Asked) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return asked.answer();
@@ -95,14 +96,15 @@ impl Engine {
         }
     }
 
-    /// True: something was proposed.
+    /// Proposes the progress of dirty consumers. Unless `force` is set, does so only if some of it is urgent. Returns whether a
+    /// proposal was made.
     pub(super) fn propose(&mut self, lazy: bool) -> bool {
-        // A stream that is about to leave waits for the last words of its consumers.
+        // Progress is urgent for a stream that is moving out, because the move waits for it.
         let urgent = |key: &Key| {
             let consumer = self.consumers.get(key);
             self.leaving.contains(&key.0)
                 || consumer.is_some_and(|consumer| {
-                    // A delivery makes room in a queue that rejects publishes.
+                    // In a queue that rejects publishes when full, a committed delivery frees capacity.
                     consumer.news.is_urgent()
                         || consumer.reset.is_some()
                         || (consumer.owners.is_some() && consumer.handle.stream().refuses_new())
@@ -161,7 +163,7 @@ impl Engine {
         true
     }
 
-    /// The proposal has its outcomes; `None`: it was not committed, as far as is known.
+    /// Completes the proposal in flight. `outcomes` is `None` if it is not known to have committed.
     fn settle(&mut self, outcomes: Option<Vec<Outcome>>) {
         let Some(proposal) = self.proposal.take() else {
             return;
@@ -201,7 +203,7 @@ impl Engine {
                 continue;
             }
             if let Some(consumer) = self.consumers.get_mut(&key) {
-                // What was taken back meanwhile stays so: nothing of it was delivered.
+                // Do not restore a reservation that was released in the meantime; none of it was delivered.
                 let reserved = news.reserve.min(consumer.reserving);
                 consumer.reserved = consumer.reserved.max(reserved);
                 self.make_ready(key);
@@ -209,7 +211,7 @@ impl Engine {
         }
     }
 
-    /// What was not committed is said again after a while. If it was committed and nobody knows, that changes nothing.
+    /// Schedules the progress of a failed proposal to be proposed again. This is harmless if it did commit after all.
     fn take_back(&mut self, consumers: Vec<Proposed>) {
         self.progress_not_before_ns = self.now_ns + FAILED_NS;
         self.timers.no_later(Timer::Progress, self.progress_not_before_ns);
@@ -224,7 +226,7 @@ impl Engine {
         }
     }
 
-    /// Tells clients who wait that they have to ask again.
+    /// Ends all waiting pull requests with a shutdown status, so that clients send them again.
     pub(crate) fn end_all_requests(&mut self) {
         for consumer in self.consumers.values_mut() {
             for request in consumer.waiting.requests.drain(..) {
@@ -234,8 +236,8 @@ impl Engine {
         }
     }
 
-    /// Another node leads the group now, and its engine goes on. Acknowledgements that are not committed, and what those who
-    /// wait still ask for, go back to the desk, for whoever leads.
+    /// Handles the loss of leadership. Returns uncommitted acks, claims and the remaining demand of waiting pulls to the inbox,
+    /// from which they are forwarded to the new leader.
     pub(super) fn resign(mut self) {
         if let Some(proposal) = self.proposal.take() {
             self.take_back(proposal.consumers);
@@ -266,7 +268,7 @@ impl Engine {
         }
     }
 
-    /// At the end: commits where everybody is.
+    /// Shuts down: ends waiting requests and commits all progress.
     pub(super) async fn finish(mut self) {
         self.end_all_requests();
         for consumer in self.consumers.values_mut() {
@@ -283,12 +285,12 @@ impl Engine {
                 break;
             }
         }
-        // Who asked something is told that there is no answer.
+        // Drop queued input, which closes the response channels of its senders.
         while self.parts.desk.queue().pop().is_some() {}
     }
 }
 
-/// The first one behind the last: where more is said than a proposal holds, all have their turn.
+/// Pops the next key after `last`, wrapping around, so that no consumer starves when proposals are full.
 fn pop_next(dirty: &mut BTreeSet<Key>, last: Option<Key>) -> Option<Key> {
     let behind = last.and_then(|last| {
         dirty

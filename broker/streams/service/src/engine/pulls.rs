@@ -1,4 +1,4 @@
-//! Pull requests as they come in.
+//! Validates and admits incoming pull requests.
 
 use std::hash::BuildHasher;
 
@@ -13,7 +13,7 @@ use crate::handle::StreamRef;
 use crate::outlet::{Status, Target};
 use crate::types::PullRequest;
 
-/// Requests that wait at one consumer, whatever its configuration allows.
+/// Hard limit on waiting pull requests per consumer, regardless of `max_waiting`.
 const MAX_WAITING: usize = 65_536;
 
 impl Engine {
@@ -89,7 +89,7 @@ impl Engine {
         self.arm(key);
     }
 
-    /// Why a request does not wait.
+    /// Returns the status with which a pull request is refused immediately, if any.
     fn refuse_pull(&mut self, key: Key, request: &PullRequest) -> Option<Status> {
         let consumer = self.consumers.get_mut(&key)?;
         if consumer.is_push() {
@@ -119,7 +119,7 @@ impl Engine {
         (consumer.waiting.len() >= max_waiting).then_some(Status::MaxWaiting)
     }
 
-    /// Forgets requests whose senders do not listen any more.
+    /// Drops requests that have expired or whose inbox has no subscriber.
     fn drop_deaf_requests(&mut self, key: Key) {
         self.end_requests(key);
         if let Some(consumer) = self.consumers.get_mut(&key) {
@@ -132,7 +132,7 @@ impl Engine {
             return;
         };
         consumer.used_ns = self.now_ns;
-        // A client that listens for heartbeats would only ask again at once.
+        // Stay silent: a client that expects heartbeats would only retry immediately.
         if *status == Status::MaxWaiting && request.idle_heartbeat_ns > 0 {
             return;
         }
@@ -145,7 +145,7 @@ impl Engine {
 }
 
 impl Consumer {
-    /// Lets a request wait. A reader with a window has one at a time.
+    /// Queues a pull request. A reader with a window has only one, into which further requests are merged.
     fn admit(&mut self, mut request: Waiting) {
         if let (Some(owners), Some((window, _))) = (&self.owners, request.window) {
             let room = owners.room_of(&request.to.subject, window);

@@ -1,4 +1,4 @@
-//! Emptying a queue: what waits for somebody goes, and what somebody has stays.
+//! Queue purge: removes ready messages, and keeps those that are delivered and unacknowledged.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::machine::{Misses, View};
 use crate::types::ConsumerInfo;
 
 impl Engine {
-    /// Takes out the first `count` messages that wait, and describes the consumer when that is committed.
+    /// Removes the first `count` ready messages, and returns the consumer's info once that is committed.
     pub(crate) fn purge_waiting(&mut self, key: Key, count: u64) -> oneshot::Receiver<Option<ConsumerInfo>> {
         let (tell, answer) = oneshot::channel();
         self.put_in_use(key, false);
@@ -53,7 +53,7 @@ impl Engine {
                 engine.purge_to(key, count, tell, misses);
             }),
             (Ok(()), _) => self.describe_to(key, tell, Misses::default()),
-            // Who asked gets no answer.
+            // The requester gets no response.
             (Err(error), _) => self.broken(key, &error),
         }
     }

@@ -1,4 +1,4 @@
-//! The push side of a consumer: whether somebody listens, and flow control.
+//! State of push consumers: subscriber interest, permissions and flow control.
 
 use mainstem_core::auth::Reader;
 
@@ -7,47 +7,47 @@ use crate::config::ConsumerConfig;
 use crate::handle::ConsumerRef;
 use crate::outlet::{Outlet, Status, Target};
 
-/// Bytes on their way to a client that answers flow control, at most.
+/// Maximum flow control window: bytes in flight to the client.
 const WINDOW_BYTES: u64 = 32 << 20;
 
-/// The window at first; every answer doubles it.
+/// Initial flow control window. Each response doubles it.
 const FIRST_WINDOW_BYTES: u64 = WINDOW_BYTES / 16;
 
-/// Time between looks for somebody who listens: at first, later, and where somebody does.
+/// Interest checks back off from this interval to one of the next two: without a subscriber, and with one.
 const FIRST_LOOK_NS: u64 = 2_000_000;
 const LATER_LOOK_NS: u64 = 20_000_000;
 const ACTIVE_LOOK_NS: u64 = 250_000_000;
 
-/// What one look may cost a consumer on average: with very many consumers the looks become rarer.
+/// Time per active consumer that the idle check interval grows to, so that checks become rarer with very many consumers.
 const LOOK_SHARE_NS: u64 = 20_000;
 
-/// What a push consumer has besides what all have.
+/// State that only push consumers have.
 #[derive(Debug)]
 pub(super) struct Push {
     pub(super) to: Target,
-    /// Somebody subscribes to the deliver subject.
+    /// Whether the deliver subject has a subscriber.
     pub(super) active: bool,
     is_denied: bool,
-    /// See [`Outlet::authorize_push`].
+    /// See [`StreamEvents::authorize_push`].
     readers: Vec<Reader>,
     /// The subject of the next message, if one of `readers` may not read it.
     denied_subject: Option<Box<[u8]>>,
-    /// When to look for somebody again, and after how long then.
+    /// Monotonic time of the next interest check.
     pub(super) look_ns: u64,
     look_after_ns: u64,
-    /// Held while nobody listens: who comes is told of at once.
+    /// Held while there is no subscriber, so that a new subscription wakes the consumer immediately.
     pub(super) wait: Option<Wait>,
     pub(super) flow: Option<Flow>,
-    /// When the next heartbeat is due; `None`: it sends none.
+    /// Monotonic time of the next heartbeat; `None` if heartbeats are disabled.
     pub(super) next_heartbeat_ns: Option<u64>,
 }
 
-/// Flow control: bytes that were sent and not answered for.
+/// Flow control state: tracks the bytes sent that no client response covers yet.
 #[derive(Debug)]
 pub(super) struct Flow {
     window: u64,
     unanswered: u64,
-    /// The request that is not answered, and the bytes that its answer covers.
+    /// ID of the outstanding request, and the bytes that its response will cover.
     asked: Option<(u64, u64)>,
     last_id: u64,
 }
@@ -68,7 +68,7 @@ impl Push {
         }
     }
 
-    /// Notes whether somebody listens, and when to look again. `consumers` are in use.
+    /// Records the result of an interest check and schedules the next. `consumers` is the number of active consumers.
     pub(super) fn looked(&mut self, active: bool, now_ns: u64, consumers: usize) {
         if active != self.active {
             self.look_after_ns = FIRST_LOOK_NS;
@@ -103,7 +103,7 @@ impl Push {
         !self.is_denied
     }
 
-    /// Why delivery stays paused before the message that [`admit`](Self::admit) has refused.
+    /// Returns the reason to stay paused, if a group member still may not read the message that [`admit`](Self::admit) refused.
     fn member_denial(&mut self) -> Option<String> {
         let subject = self.denied_subject.take()?;
         let reader = self.readers.iter().find(|reader| !reader.may_read(&subject))?;
@@ -124,7 +124,7 @@ impl Push {
         is_admitted
     }
 
-    /// It may deliver, as far as the recipient is concerned.
+    /// Whether there is a subscriber and flow control allows delivery.
     pub(super) fn may_deliver(&self) -> bool {
         self.active && self.flow.as_ref().is_none_or(|flow| !flow.is_stalled())
     }
@@ -136,7 +136,7 @@ impl Push {
         }
     }
 
-    /// The flow control request that it waits for.
+    /// ID of the outstanding flow control request.
     pub(super) fn stalled(&self) -> Option<u64> {
         self.flow.as_ref().and_then(|flow| flow.asked).map(|(id, _)| id)
     }
@@ -156,17 +156,17 @@ impl Flow {
         self.unanswered > self.window
     }
 
-    /// Bytes that may be sent before it stalls.
+    /// Bytes that may be sent before flow control stalls.
     pub(super) fn room(&self) -> u64 {
         (self.window + 1).saturating_sub(self.unanswered)
     }
 
-    /// Counts what was sent. The answer is a request to send, when one is due.
+    /// Counts sent bytes. Returns the ID of a flow control request if one must be sent now.
     pub(super) fn sent(&mut self, bytes: u64) -> Option<u64> {
         self.unanswered += bytes;
         let is_stalled = self.is_stalled();
         if let Some((_, covered)) = &mut self.asked {
-            // Nothing is sent, nor asked, before the answer: that has to end the stall.
+            // Nothing more is sent before the response, not even a request, so it must cover enough to end the stall.
             if is_stalled {
                 *covered = self.unanswered;
             }
@@ -181,7 +181,7 @@ impl Flow {
         self.last_id
     }
 
-    /// Takes an answer. False: it is not the one that is waited for.
+    /// Handles a flow control response. Returns `false` if `id` is not the outstanding request.
     pub(super) fn answered(&mut self, id: u64) -> bool {
         let Some((_, bytes)) = self.asked.take_if(|(asked, _)| *asked == id) else {
             return false;

@@ -1,9 +1,10 @@
-//! Queues whose messages have ranks: those of a higher one go first, whatever came before them, and within one they keep their order.
+//! Priority queues: higher priorities are delivered first, in FIFO order within each.
 //!
-//! Each rank has subjects of its own, so the index of subjects finds its next message among any number of others. Messages that came
-//! back are found in the same way, in their old places. Nothing of this is stored.
+//! Each priority has its own subjects, so the subject index finds its next message however many others there are. Requeued
+//! messages are found in the same way, in their original positions. This state is not persisted.
 //!
-//! A queue that is read by [selectors](super::selecting) does not keep its order either. Without priorities it has one rank.
+//! A queue that is read with [selectors](super::selectors) also delivers out of order, and uses this code even if it has only
+//! one priority.
 
 use std::collections::BTreeSet;
 
@@ -19,27 +20,27 @@ use crate::machine::{Position, View};
 use crate::matching::Filters;
 use crate::outlet::{Outlet, Selector};
 
-/// The ranks of one queue, and what is known of its line.
+/// A queue's priority levels, and its readers' scan positions in them.
 #[derive(Debug, Default)]
 pub(super) struct Ranks {
-    /// The subjects of each but the lowest, which has all that is left; the highest first.
+    /// Subject filters of each priority except the lowest, highest first. The lowest has all remaining messages.
     urgent: Vec<Filters>,
-    /// That of whoever is served.
+    /// The backlog being served: that of the readers without a selector, unless another is swapped in.
     pub(super) line: Line,
-    /// Those of readers with selectors, once there was one.
+    /// The backlogs of readers with selectors. `None` until the first such reader.
     pub(super) selected: Option<Lines>,
-    /// Messages that are done, and may still be in the stream.
+    /// Settled messages that may still be in the stream.
     leaving: BTreeSet<u64>,
 }
 
-/// The messages that wait, as some readers see them.
+/// The ready messages as seen by one reader with a selector, or by all readers without one.
 #[derive(Debug, Default)]
 pub(super) struct Line {
-    /// `None`: they take all.
+    /// `None` accepts all messages.
     pub(super) selector: Option<Selector>,
-    /// For each rank: none of its messages waits for them before this. Empty: nothing is known.
+    /// For each priority, the sequence below which no message is ready for these readers. Empty if unknown.
     next_seqs: Vec<u64>,
-    /// Messages of the last slice that are not for them.
+    /// Messages of the last slice that these readers skipped.
     declined: BTreeSet<u64>,
 }
 
@@ -51,14 +52,14 @@ impl Line {
         }
     }
 
-    /// Something may wait, in a stream that goes so far.
+    /// Whether messages up to `last_seq` may still be ready for these readers.
     pub(super) fn is_behind(&self, last_seq: u64) -> bool {
         self.next_seqs.iter().min().is_none_or(|&next| next <= last_seq)
     }
 }
 
 impl Ranks {
-    /// `None`: the messages of the stream have none.
+    /// Returns `None` if the stream has no priorities.
     pub(super) fn of_stream(outlet: &dyn Outlet, config: &StreamConfig) -> Option<Box<Self>> {
         let urgent = outlet.urgent_subjects(config);
         (!urgent.is_empty()).then(|| {
@@ -69,7 +70,7 @@ impl Ranks {
         })
     }
 
-    /// The same ranks of a stream that was configured anew.
+    /// Adopts the priorities of a reconfigured stream, and resets all scan positions.
     pub(super) fn replace(&mut self, new: Self) {
         self.urgent = new.urgent;
         self.lines().for_each(|line| line.next_seqs.clear());
@@ -80,7 +81,7 @@ impl Ranks {
         selected.chain([&mut self.line])
     }
 
-    /// The next `most` messages that wait for somebody, in the order in which they go.
+    /// Returns up to `max` ready messages in delivery order.
     pub(super) fn next(
         &mut self,
         view: &mut View,
@@ -119,7 +120,7 @@ impl Ranks {
         Ok(next)
     }
 
-    /// Messages that nobody has, and that have not come back.
+    /// Counts the messages that are neither pending nor settled. Requeued messages count as pending.
     pub(super) fn count(
         &self,
         view: &mut View,
@@ -131,14 +132,14 @@ impl Ranks {
         Ok(msgs.saturating_sub(known as u64))
     }
 
-    /// A message waits again.
+    /// Rewinds all scan positions to a requeued message.
     pub(super) fn came_back(&mut self, seq: u64) {
         for next_seq in self.lines().flat_map(|line| &mut line.next_seqs) {
             *next_seq = seq.min(*next_seq);
         }
     }
 
-    /// A message is done.
+    /// Records a settled message.
     pub(super) fn done(&mut self, seq: u64) {
         self.leaving.insert(seq);
     }
@@ -147,7 +148,7 @@ impl Ranks {
         self.leaving.contains(&seq)
     }
 
-    /// These are not in the stream any more.
+    /// Forgets settled messages whose removal from the stream is committed.
     pub(super) fn are_gone(&mut self, ranges: &[(u64, u64)]) {
         for &(first, last) in ranges {
             match first == last {
@@ -158,7 +159,7 @@ impl Ranks {
     }
 }
 
-/// At most `limit` messages for those who wait, in the order of their ranks.
+/// Selects up to `limit` messages in priority order.
 pub(super) fn fill(
     view: &mut View,
     consumer: &mut Consumer,
@@ -176,7 +177,7 @@ pub(super) fn fill(
         picks.stop = Stop::End;
     }
     if next.is_empty() && ranks.line.selector.is_none() {
-        // All that an earlier leader may have delivered has been delivered since.
+        // Every message that a previous leader may have delivered has been delivered since.
         consumer.uncertain = 0;
     }
     for position in next {
@@ -202,21 +203,21 @@ pub(super) fn fill(
 }
 
 impl Consumer {
-    /// How many messages are looked at beyond those that are wanted: the more, the more the last slice had for nobody.
+    /// Number of extra messages to scan beyond the demand: twice as many as the last slice skipped.
     pub(super) fn besides(&self) -> u64 {
         self.ranks
             .as_ref()
             .map_or(0, |ranks| 2 * ranks.line.declined.len() as u64)
     }
 
-    /// Whoever is served passes over a message.
+    /// Skips a message for the readers being served.
     pub(super) fn decline(&mut self, pick: &Pick) {
         if let Some(ranks) = &mut self.ranks {
             ranks.line.declined.insert(pick.position.seq);
         }
     }
 
-    /// A message that waits, as it will be delivered.
+    /// Builds the [`Pick`] for a ready message, with its delivery count.
     pub(super) fn pick(&self, position: Position) -> Pick {
         let unacked = self.pending.get(position.seq);
         let delivered = unacked.map_or(u64::from(position.seq <= self.uncertain), |unacked| unacked.count);

@@ -1,5 +1,5 @@
-//! Old messages: threads for that read them from the disk, and who waits for them is served when they are there. Everybody else
-//! has their turns meanwhile.
+//! Loads old messages from disk on reader threads. A consumer is served when its read completes, and the engine serves the
+//! others in the meantime.
 
 use std::collections::VecDeque;
 
@@ -14,39 +14,39 @@ use crate::clock::Clock;
 use crate::machine::{Missed, Position};
 use crate::unpack::Unpacked;
 
-/// Reads of one engine at once: with more, who reads a single message would wait for them all.
+/// Maximum concurrent reads per engine. With more, a single-message get would wait behind all of them.
 const AT_ONCE: usize = 8;
 
-/// After this time, what was read of a slice is delivered.
+/// Time budget for reading a slice. After it, the messages read so far are delivered.
 const READ_NS: u64 = 5_000_000;
 
-/// What is read beyond a slice for who reads in order, while that is delivered.
+/// Bytes prefetched for a sequential consumer while its current slice is delivered.
 const AHEAD_BYTES: usize = 1 << 20;
 
-/// After too many reads were waiting.
+/// Retry delay when the reader threads' queue is full.
 const BUSY_NS: u64 = 2_000_000;
 
-/// What has to be read before a consumer gets its next slice.
+/// Data that must be read from disk before a consumer's next slice.
 pub(super) enum Unread {
-    /// Messages, by the entries that hold them, in the order of their turns.
+    /// The log entries that hold the messages, in delivery order.
     Entries(Vec<u64>),
-    /// What tells which messages are next, and how many bytes beyond it.
+    /// State rows that identify the next messages, and the bytes to read ahead.
     State(Missed, usize),
 }
 
-/// Entries that were read for a slice; without data: not there any more.
+/// Log entries read for a slice, by index. `None` for an entry that no longer exists.
 pub(super) type Entries = HashMap<u64, Option<Bytes>>;
 
-/// The reads of an engine.
+/// An engine's running and queued disk reads.
 #[derive(Default)]
 pub(super) struct Reading {
     at_work: usize,
-    /// Those that begin when others have ended.
+    /// Reads that wait for a running one to finish.
     waiting: VecDeque<(Key, Unread)>,
 }
 
 impl Engine {
-    /// Has something read for a consumer, which is served when it is there.
+    /// Starts or queues a read for a consumer, which is served when it completes.
     pub(super) fn read_for(&mut self, key: Key, unread: Unread) {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.is_reading = true;
@@ -57,7 +57,7 @@ impl Engine {
         }
     }
 
-    /// Has a large batch decompressed for a consumer, and then serves it.
+    /// Decompresses a large batch on a reader thread, and then serves the consumer.
     pub(super) fn decompress_for(&mut self, key: Key, position: Position, entry: Bytes) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -96,7 +96,7 @@ impl Engine {
         let parts = &self.parts;
         let (group, log, machine) = (GroupId(parts.group), parts.log.clone(), parts.machine.clone());
         let (clock, desk) = (parts.clock.clone(), parts.desk.clone());
-        // Those who read beside each other would push what is ahead of them out of the cache.
+        // Prefetch only if no other read is running: concurrent consumers would evict each other's prefetched entries.
         let ahead = self.consumers.get(&key).and_then(|of| of.reads_on(&unread));
         let ahead = ahead.filter(|_| self.reading.at_work == 0 && parts.readers.are_idle());
         let is_taken = self.parts.readers.read(move || {
@@ -120,7 +120,8 @@ impl Engine {
         }
     }
 
-    /// Has something of the state read, and goes on with `then`. Where too many reads wait, whoever asked gets no answer.
+    /// Loads missed state rows on a reader thread, and then runs `then` on the engine. If too many reads are queued, `then` is
+    /// dropped.
     pub(super) fn read_then(
         &self,
         (missed, ahead_bytes): (Missed, usize),
@@ -128,14 +129,14 @@ impl Engine {
     ) {
         let (machine, desk) = (self.parts.machine.clone(), self.parts.desk.clone());
         self.parts.readers.read(move || {
-            // Who looks again sees the error as well.
+            // The repeated lookup reports any error.
             let _ = machine.fetch(&missed, ahead_bytes);
             desk.run(then);
         });
     }
 
     fn has_read(&mut self, key: Key, read: Result<Entries, StorageError>) {
-        // One that an engine before this one began counts for nothing here.
+        // Saturating, because a previous engine may have started this read.
         self.reading.at_work = self.reading.at_work.saturating_sub(1);
         if let Some((next, unread)) = self.reading.waiting.pop_front() {
             self.begin_read(next, unread);
@@ -155,7 +156,7 @@ impl Engine {
 }
 
 impl Consumer {
-    /// The entry behind what is read for it, if it goes through the log in order.
+    /// Returns the log index to prefetch from, if the consumer is reading the log sequentially.
     fn reads_on(&self, unread: &Unread) -> Option<u64> {
         let Unread::Entries(indexes) = unread else {
             return None;
@@ -167,7 +168,7 @@ impl Consumer {
     }
 }
 
-/// Brings entries into the log's cache. Who needs one that can not be read is told then.
+/// Prefetches entries into the log's cache. Errors are ignored; they surface when the entry is needed.
 fn read_ahead(log: &dyn LogStore, group: GroupId, from: u64) {
     let mut bytes = 0;
     for entry in (from..).map_while(|index| log.get(group, index).ok()) {
@@ -178,7 +179,7 @@ fn read_ahead(log: &dyn LogStore, group: GroupId, from: u64) {
     }
 }
 
-/// Reads entries, at least one.
+/// Reads entries until the time budget is spent, but at least one.
 fn read_entries(
     log: &dyn LogStore,
     group: GroupId,

@@ -1,4 +1,4 @@
-//! Taking dead messages out of a queue, and handing them on where they are kept.
+//! Enforces a queue's policy: removes dead messages, dead-letters them, and reports unused queues.
 
 use std::sync::Arc;
 
@@ -20,21 +20,21 @@ use crate::outlet::Outlet;
 use crate::types::Ack;
 use crate::unpack::{Found, Unpacked, find};
 
-/// Dead letters of one queue that are on their way at once, and bytes of them, about.
+/// Maximum dead letters in flight per queue. The next constant is their approximate maximum size.
 const LETTERS: usize = 256;
 const LETTER_BYTES: u64 = 1 << 20;
 
-/// How long those wait that nobody took.
+/// Retry delay after a batch in which no dead letter was accepted.
 const AGAIN_NS: u64 = 1_000_000_000;
 
-/// Time between two looks at whether somebody reads a queue that goes when it is not used.
+/// Interval between checks for readers of a queue that expires when unused.
 const USE_NS: u64 = 1_000_000_000;
 
-/// Looks for dead messages in one turn.
+/// Maximum scans of a queue's head in one turn.
 const LOOKS: usize = 64;
 
 impl Engine {
-    /// What the queue of a consumer does with messages that nobody takes.
+    /// Loads the queue policy and priorities from the stream's configuration. Does nothing for other consumers.
     pub(super) fn set_policy(&mut self, key: Key) {
         let machine = Arc::clone(&self.parts.machine);
         let Some(consumer) = self.consumers.get_mut(&key).filter(|of| of.owners.is_some()) else {
@@ -79,7 +79,7 @@ impl Engine {
         }
     }
 
-    /// Somebody asked for the queue of a consumer.
+    /// Marks the queue as used now, which postpones its expiry.
     pub(super) fn is_asked_for(&mut self, key: Key) {
         let now_ns = self.now_ns;
         if let Some(dead) = self.consumers.get_mut(&key).and_then(|of| of.dead.as_mut()) {
@@ -87,7 +87,7 @@ impl Engine {
         }
     }
 
-    /// Says of a queue that nobody used it for long enough.
+    /// Reports the queue as unused if it has had no readers or requests for the policy's timeout.
     pub(super) fn look_for_use(&mut self, key: Key) {
         let (now_ns, outlet) = (self.now_ns, &self.parts.outlet);
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -100,19 +100,19 @@ impl Engine {
         let is_read = has_some || !consumer.waiting.is_empty();
         let Some(dead) = &mut consumer.dead else { return };
         if is_read {
-            // It may be left at any time until the next look.
+            // The readers may leave at any time before the next check, so count the queue as used until then.
             dead.used = (now_ns + USE_NS, true);
             return;
         }
         dead.used.1 = false;
         if dead.used.0 + unused_ns <= now_ns {
-            // If it stays, it is said again.
+            // Restart the timeout, so that the report repeats if the queue is not deleted.
             dead.used.0 = now_ns;
             outlet.unused(&consumer.handle);
         }
     }
 
-    /// Takes what is dead out of line. False: nothing may be delivered now.
+    /// Removes dead messages from the head of the queue. Returns whether delivery may proceed.
     pub(super) fn reap(&mut self, key: Key, read: &Entries) -> bool {
         let times = (self.now_ns, self.parts.clock.wall_ns());
         let is_concerned = |consumer: &Consumer| {
@@ -145,7 +145,8 @@ impl Engine {
         is_clear
     }
 
-    /// Looks at the state for a consumer. `None`: it has to wait until something is read.
+    /// Runs `lookup` on cached state. On a cache miss, starts a read and returns `None`; after repeated misses, blocks on the
+    /// disk instead. Also `None` on a read error.
     pub(super) fn look_for<R>(
         &mut self,
         key: Key,
@@ -169,7 +170,7 @@ impl Engine {
         found.inspect_err(|error| self.broken(key, error)).ok()
     }
 
-    /// Finds out how long a message may wait by its own word. False: it has to be read first.
+    /// Caches the TTL of the first ready message. Returns `false` if it must be read from disk first, or cannot be read.
     fn read_life(&mut self, key: Key, pick: &Pick, read: &Entries) -> bool {
         let life = load(&self.parts, &[*pick], read).and_then(|(frames, frame_of)| {
             let Some(frame) = frame_of.first() else {
@@ -200,7 +201,7 @@ impl Engine {
         false
     }
 
-    /// Hands on the next ones that have to be safe elsewhere, and says how many died.
+    /// Reports the counts of dead messages, and sends the next batch of dead letters.
     pub(super) fn post(&mut self, key: Key, read: &Entries) {
         let now_ns = self.now_ns;
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -269,7 +270,7 @@ impl Engine {
         }
     }
 
-    /// Whoever keeps dead letters is done with them. Those that are not settled come again.
+    /// Completes a batch of dead letters: acknowledges the settled ones, and leaves the rest for a retry.
     pub(crate) fn letters_are_back(&mut self, key: Key, settled: &[u64]) {
         for &seq in settled {
             self.acknowledge(key, seq, None);
@@ -286,7 +287,8 @@ impl Engine {
         }
     }
 
-    /// A client rejected a message. False: nobody keeps it, so it is done.
+    /// Schedules a rejected message for dead-lettering. Returns `false` if it is not pending or the queue keeps no dead letters;
+    /// the caller then acknowledges it.
     pub(super) fn reject(&mut self, key: Key, ack: &Ack) -> bool {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;
@@ -301,7 +303,7 @@ impl Engine {
     }
 }
 
-/// The next dead messages that have to be safe elsewhere, and those that are not there any more.
+/// Returns the next messages to dead-letter, and the sequences of those that no longer exist.
 fn next_letters(view: &mut View, consumer: &mut Consumer) -> Result<(Vec<Pick>, Vec<u64>), StorageError> {
     let (mut picks, mut gone, mut bytes) = (Vec::new(), Vec::new(), 0);
     let waiting = consumer.dead.iter().flat_map(|dead| dead.waiting.keys());
@@ -325,8 +327,8 @@ fn next_letters(view: &mut View, consumer: &mut Consumer) -> Result<(Vec<Pick>, 
     Ok((picks, gone))
 }
 
-/// The entry in which a message stands by itself, and its place there: one of a batch is taken out first. `None`: it is not there any
-/// more.
+/// Returns an entry that holds the message as its own record, and its ordinal there. Unpacks it if it is part of a batch. `None`
+/// if it no longer exists.
 fn alone(
     outlet: &dyn Outlet,
     entry: &Bytes,

@@ -1,4 +1,4 @@
-//! Consumer reset. The command is proposed right behind the consumer's last progress, so no older progress can follow it.
+//! Consumer reset. The command is proposed directly after the consumer's last progress, so no older progress can follow it.
 
 use tokio::sync::oneshot;
 
@@ -15,7 +15,8 @@ pub(super) struct Reset {
 }
 
 impl Engine {
-    /// Restarts a consumer at `seq`, or behind its acknowledgement floor. Returns that sequence, and its state after the commit.
+    /// Restarts a consumer at `seq`, or just after its ack floor. Returns that sequence, and a receiver for its info after the
+    /// commit.
     pub(crate) fn reset(
         &mut self,
         key: Key,
@@ -34,7 +35,7 @@ impl Engine {
         Some((start_seq, answer))
     }
 
-    /// Rebuilds the runtime state from the machine's. Clients stay attached.
+    /// Rebuilds the runtime state from the state machine after the reset has committed. Clients stay attached.
     pub(super) fn finish_reset(&mut self, key: Key) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -49,7 +50,7 @@ impl Engine {
             .machine
             .with(|view| restore(view, outlet, (key, stream), times))
         else {
-            // The requests come back, and learn then whether the consumer was deleted or has moved.
+            // The retried requests find out whether the consumer was deleted or has moved.
             self.end_pulls(key);
             return self.drop_consumer(key);
         };

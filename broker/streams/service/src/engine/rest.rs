@@ -1,5 +1,5 @@
-//! Before another node takes the lead: the engine takes nothing in and delivers nothing, until all that it said is
-//! committed. Who leads next knows what was delivered and acknowledged, and delivers nothing twice.
+//! Quiesces the engine before a leadership transfer: it stops processing input and delivering, and commits all progress. The
+//! next leader then knows exactly what was delivered and acknowledged, and delivers nothing twice.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -7,17 +7,17 @@ use std::task::Context;
 use super::Engine;
 use super::input::Desk;
 
-/// Where an engine is with its rest.
+/// An engine's quiescence state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Rest {
     #[default]
     Awake,
     Asked,
-    /// All is committed.
+    /// All progress is committed.
     Settled,
 }
 
-/// As long as this is there, the engine rests.
+/// Keeps the engine quiesced until dropped.
 pub(crate) struct Resting(Desk);
 
 impl Drop for Resting {
@@ -28,7 +28,7 @@ impl Drop for Resting {
 }
 
 impl Desk {
-    /// Has the engine rest.
+    /// Requests that the engine quiesce.
     pub(crate) fn rest(&self) -> Resting {
         self.rest.send_replace(Rest::Asked);
         self.wake();
@@ -52,16 +52,16 @@ impl Desk {
 }
 
 impl Resting {
-    /// Returns when all that the engine said is committed.
+    /// Waits until all of the engine's progress is committed.
     pub(crate) async fn settled(&self) {
         let mut rest = Arc::clone(&self.0.rest).subscribe();
-        // Its sender lives as long as this.
+        // Cannot fail: `self` keeps the sender alive.
         let _ = rest.wait_for(|rest| *rest == Rest::Settled).await;
     }
 }
 
 impl Engine {
-    /// A turn of an engine that rests.
+    /// Runs one turn of a quiescing engine: releases reservations and commits progress.
     pub(super) fn poll_rest(&mut self, cx: &mut Context<'_>) {
         for consumer in self.consumers.values_mut() {
             if consumer.takes_back_reserved() {

@@ -1,8 +1,8 @@
-//! Readers of a queue that take only some of its messages. The others stay in line for whoever else reads.
+//! Queue readers with selectors. Messages that a selector rejects stay ready for other readers.
 //!
-//! Each such reader has a [`Line`] of its own, so it looks at a message once, however many wait that it does not take. A slice is for
-//! one line. Nothing of this is stored: whoever leads next sees that messages were overtaken, and readers name their selectors with each
-//! request.
+//! Each such reader has its own [`Backlog`], so it scans each message only once, however many it rejects. A slice serves one
+//! backlog. This state is not persisted: a new leader detects that messages were delivered out of order, and readers send their
+//! selectors with each request.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -20,20 +20,20 @@ use super::waiting::Waiting;
 use crate::machine::View;
 use crate::outlet::Selector;
 
-/// By the inboxes of their readers.
+/// The backlogs of readers with selectors, by inbox.
 pub(super) type Lines = HashMap<Bytes, Line, FixedState>;
 
-/// Requests that are served together: those of one reader with a selector, or all without one, of one urgency.
+/// Requests of equal priority that are served together: those of one reader with a selector, or all without one.
 struct Turn {
     inbox: Option<Bytes>,
     selector: Option<Selector>,
     urgency: i64,
-    /// Where the first of them stands among all requests.
+    /// Index of the first of them among the consumer's waiting requests.
     place: usize,
 }
 
 impl Turn {
-    /// The first requests for which something may wait.
+    /// Finds the first group of requests whose backlog may have ready messages.
     fn next(consumer: &Consumer, last_seq: u64) -> Option<Self> {
         let ranks = consumer.ranks.as_ref()?;
         let is_behind = |request: &Waiting| {
@@ -53,7 +53,7 @@ impl Turn {
         })
     }
 
-    /// Leaves only its own requests waiting, with their line. Gives the others.
+    /// Swaps in this group's backlog and leaves only its requests waiting. Returns the other requests.
     fn begin(&self, consumer: &mut Consumer) -> VecDeque<Waiting> {
         let is_own = |of: &Waiting| of.urgency == self.urgency && inbox_of(of) == self.inbox.as_ref();
         let (own, others) = consumer.waiting.requests.drain(..).partition(is_own);
@@ -62,7 +62,7 @@ impl Turn {
         others
     }
 
-    /// `was_used`: what is left of its requests waits behind the others.
+    /// Undoes [`begin`](Self::begin). If `was_used`, the group's remaining requests move behind the others of equal priority.
     fn end(&self, consumer: &mut Consumer, others: VecDeque<Waiting>, was_used: bool) {
         self.swap_lines(consumer);
         let waiting = &mut consumer.waiting;
@@ -87,13 +87,13 @@ impl Turn {
     }
 }
 
-/// The inbox of a request that has a selector.
+/// The request's inbox, if it has a selector.
 fn inbox_of(request: &Waiting) -> Option<&Bytes> {
     request.selector.as_ref().map(|_| &request.to.subject)
 }
 
 impl Engine {
-    /// The selector of whoever asks a queue for messages. With the first one the queue gives up its order.
+    /// Returns the selector of the reader at `inbox`. The first selector switches the queue to out-of-order delivery.
     pub(super) fn selector_of(&mut self, key: Key, inbox: &Bytes) -> Option<Selector> {
         let consumer = self.consumers.get(&key).filter(|of| of.owners.is_some())?;
         let selector = self.parts.outlet.selector(inbox)?;
@@ -111,7 +111,7 @@ impl Engine {
         Some(selector)
     }
 
-    /// Delivers a slice of one line, and has the consumer come again for the next one.
+    /// Delivers a slice of one backlog, and reschedules the consumer for the next backlog.
     pub(super) fn deliver_selected(&mut self, key: Key, read: &Entries) {
         let last_seq = |view: &mut View| view.stream(key.0).map_or(0, |stream| stream.last_seq);
         let last_seq = self.parts.machine.with(last_seq);
@@ -128,7 +128,7 @@ impl Engine {
         };
         let was_used = consumer.delivered.consumer > before || stop == Some(Stop::Slice);
         turn.end(consumer, others, was_used);
-        // Whatever else has stopped it has it come again when that is over.
+        // For any other stop reason, the consumer is rescheduled elsewhere once it can continue.
         if stop == Some(Stop::End) {
             self.make_ready(key);
         }
@@ -136,22 +136,22 @@ impl Engine {
 }
 
 impl Consumer {
-    /// Somebody has read its queue by a selector.
+    /// Whether any reader has used a selector on this queue.
     pub(super) fn is_selected(&self) -> bool {
         self.ranks.as_ref().is_some_and(|ranks| ranks.selected.is_some())
     }
 
-    /// That of whoever is served.
+    /// The selector of the reader being served.
     pub(super) fn selector(&self) -> Option<&Selector> {
         self.ranks.as_ref()?.line.selector.as_ref()
     }
 }
 
-/// Messages wait in a queue although later ones were delivered.
+/// Whether the queue has undelivered messages below its last delivered sequence.
 pub(super) fn has_overtaken(view: &mut View, consumer: &Consumer) -> Result<bool, StorageError> {
     let (stream, delivered_seq) = (consumer.key.0, consumer.delivered.stream);
     let first_seq = view.stream(stream).map_or(0, |stream| stream.first_seq);
-    // What was delivered too often stays in its stream as well.
+    // Messages that reached the delivery limit also stay in the stream, and would look undelivered.
     if first_seq > delivered_seq || consumer.max_deliver().is_some() {
         return Ok(false);
     }

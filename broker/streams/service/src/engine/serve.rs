@@ -1,4 +1,4 @@
-//! Deliveries: a slice of one consumer's messages at a time.
+//! Serves a consumer: delivers one batch (slice) of its messages at a time.
 
 use mainstem_storage::StorageError;
 
@@ -12,19 +12,19 @@ use crate::command;
 use crate::machine::View;
 use crate::outlet::{Room, Status};
 
-/// After a recipient's queue was found full.
+/// Delivery delay after a recipient's buffer was full.
 const FULL_NS: u64 = 2_000_000;
 
-/// After a message could not be read.
+/// Delivery delay after a read error.
 const BROKEN_NS: u64 = 1_000_000_000;
 
 impl Engine {
-    /// Delivers what the consumer may get now, up to a slice.
+    /// Delivers up to one slice of the messages that the consumer may get now.
     pub(super) fn serve(&mut self, key: Key) {
         self.serve_with(key, &Entries::default());
     }
 
-    /// The same with what was read for it.
+    /// Like [`serve`](Self::serve), with log entries that were just read from disk.
     pub(super) fn serve_with(&mut self, key: Key, read: &Entries) {
         let is_clear = self.reap(key, read);
         self.post(key, read);
@@ -37,7 +37,7 @@ impl Engine {
         self.arm(key);
     }
 
-    /// Somebody is there to take messages.
+    /// Whether the consumer has a recipient and nothing blocks delivery.
     fn may_deliver(&mut self, key: Key) -> bool {
         self.end_requests(key);
         if self.is_leaving(key.0) {
@@ -50,7 +50,7 @@ impl Engine {
         if consumer.is_paused || consumer.reset.is_some() {
             return false;
         }
-        // What a former leader's clients do not claim goes before newer messages.
+        // Wait for claims: a previous leader's unclaimed deliveries must be redelivered before newer messages.
         if consumer.is_reading || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
             return false;
         }
@@ -64,14 +64,14 @@ impl Engine {
                 push.may_deliver() && push.authorize(&**outlet, &consumer.handle, &consumer.config)
             }
             None => {
-                // The others are asked for when it is their turn, or when the timer is.
+                // Later requests are checked when they reach the front, or by the timer.
                 consumer.waiting.drop_deaf_front(&**outlet);
                 !consumer.waiting.is_empty()
             }
         }
     }
 
-    /// Says why there was not more; `None`: something has to be read first, or can not be.
+    /// Selects and delivers one slice, and returns why it ended. `None` if state must be read first, or cannot be read.
     pub(super) fn deliver(&mut self, key: Key, read: &Entries) -> Option<Stop> {
         let now_ns = self.now_ns;
         let collect = |view: &mut View, consumer: &mut Consumer| {
@@ -107,10 +107,10 @@ impl Engine {
         Some(picks.stop)
     }
 
-    /// What a slice leaves to do.
+    /// Handles exhausted and deleted messages after a slice, extends the reservation, and schedules the next slice.
     fn after(&mut self, key: Key, picks: &Picks) {
         for &(seq, count) in &picks.give_up {
-            // What an earlier leader may have delivered is passed here, not by a delivery.
+            // The message was exhausted by a previous leader's possible delivery, so no delivery advances the consumer past it.
             if let Some(consumer) = self.consumers.get_mut(&key)
                 && consumer.pending.get(seq).is_none()
             {
@@ -142,7 +142,7 @@ impl Engine {
         }
     }
 
-    /// Requests that do not wait end when there is nothing more.
+    /// Ends `no_wait` requests once no more messages are available.
     pub(super) fn end_of_stream(&mut self, key: Key) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -160,7 +160,7 @@ impl Engine {
         consumer.waiting.look_through();
     }
 
-    /// A message that waits for its acknowledgement is not there any more.
+    /// Drops a pending message that was removed from the stream.
     pub(super) fn forget(&mut self, key: Key, seq: u64) {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && consumer.pending.remove(seq).is_some()
@@ -187,11 +187,11 @@ impl Engine {
 }
 
 impl Consumer {
-    /// How many messages its recipients take now, and how many bytes.
+    /// Number of messages and bytes that the recipients can accept now.
     pub(super) fn appetite(&self) -> (u64, u64) {
         let rate_bytes = match self.config.rate_limit_bits_per_s {
             0 => u64::MAX,
-            // What a hundredth of a second brings.
+            // The bytes allowed in 10 ms.
             bits => (bits / 800).max(1),
         };
         match &self.push {
@@ -206,7 +206,7 @@ impl Consumer {
         }
     }
 
-    /// Replaying as published: leaves only what is due, and notes when the next is.
+    /// For replay at the original pace: keeps only the picks that are due, and schedules the next.
     fn keep_pace(&mut self, picks: &mut Picks, now_ns: u64) {
         let Some(up_to) = self.pace.original_up_to else {
             return;
@@ -238,7 +238,7 @@ impl Consumer {
         }
     }
 
-    /// The stream up to a sequence is behind the consumer.
+    /// Advances the consumer's stream position past `seq`.
     pub(super) fn pass(&mut self, seq: u64) {
         self.delivered.stream = self.delivered.stream.max(seq);
         while self.last_per_subject.front().is_some_and(|&listed| listed <= seq) {
@@ -247,12 +247,12 @@ impl Consumer {
         self.next_seq = self.next_seq.max(seq + 1);
     }
 
-    /// Notes that a message was delivered.
+    /// Updates the consumer's state and progress for a delivery.
     pub(super) fn note(&mut self, pick: &Pick, now_ns: u64, wall_ns: u64) {
         let seq = pick.position.seq;
         if let Some(dead) = &mut self.dead {
             dead.left(seq, Some(pick.position.size));
-            // Another message is first in line.
+            // The head of the queue has changed, so its cached TTL is stale.
             dead.life = None;
         }
         self.delivered.consumer += 1;
@@ -287,7 +287,7 @@ impl Consumer {
         }
     }
 
-    /// Puts back what was picked to be delivered again and was not.
+    /// Returns undelivered redelivery picks to the redelivery queue.
     pub(super) fn put_back(&mut self, picks: &[Pick]) {
         for pick in picks.iter().rev().filter(|pick| !pick.is_new) {
             self.pending.put_back(pick.position.seq);

@@ -1,4 +1,4 @@
-//! Queues that one client reads at a time: the requests of the others stand by until it is gone.
+//! Single active consumer: one reader gets all of a queue's messages, and the others stand by until it leaves.
 
 use std::collections::VecDeque;
 
@@ -9,22 +9,22 @@ use super::input::Key;
 use super::waiting::Waiting;
 use crate::outlet::Target;
 
-/// Time between two looks at whether it is gone.
+/// Interval between checks that the active reader still subscribes.
 const LOOK_NS: u64 = 100_000_000;
 
-/// Who reads a queue, and who is next.
+/// The active reader of a queue, and those on standby.
 #[derive(Debug, Default)]
 pub(super) struct Single {
-    /// Where it listens, and how urgent it is.
+    /// Inbox and priority of the active reader.
     active: Option<(Bytes, i64)>,
-    /// One request for each of the others: the urgent ones first, and else in the order in which they came.
+    /// One request per standby reader, by descending priority and then by arrival.
     pub(super) standby: VecDeque<Waiting>,
     look_ns: u64,
 }
 
 impl Single {
-    /// Takes a request in. Gives it back if its sender is the one that reads. `awaits_claims`: whoever read when another node led may
-    /// still have something.
+    /// Returns the request if its sender is the active reader, and otherwise puts it on standby. With `awaits_claims`, no reader
+    /// becomes active, because the previous leader's active reader may still claim messages.
     pub(super) fn admit(&mut self, request: Waiting, awaits_claims: bool) -> Option<Waiting> {
         if self.active.is_none() && self.standby.is_empty() && !awaits_claims {
             self.active = Some((request.to.subject.clone(), request.urgency));
@@ -57,7 +57,7 @@ impl Single {
         active.is_some_and(|(inbox, _)| *inbox == request.to.subject)
     }
 
-    /// Somebody more urgent stands by.
+    /// Whether a standby reader has a higher priority than the active one.
     fn is_outdone(&self) -> bool {
         match (&self.active, self.standby.front()) {
             (Some((_, urgency)), Some(next)) => next.urgency > *urgency,
@@ -65,12 +65,13 @@ impl Single {
         }
     }
 
-    /// Whoever listens there had read when another node led.
+    /// Makes a reader that claimed a previous leader's delivery active, unless another already is.
     pub(super) fn has_some(&mut self, inbox: &Bytes, urgency: i64) {
         self.active.get_or_insert_with(|| (inbox.clone(), urgency));
     }
 
-    /// Where somebody more urgent stands by, whoever reads gets nothing more, and ends when it `has` nothing.
+    /// If a standby reader has a higher priority, moves the active reader's requests to standby, and deactivates it once it owns
+    /// no messages.
     fn give_way(&mut self, waiting: &mut VecDeque<Waiting>, has: impl Fn(&Bytes) -> bool) {
         if !self.is_outdone() {
             return;
@@ -82,7 +83,8 @@ impl Single {
         self.active.take_if(|(inbox, _)| !has(inbox));
     }
 
-    /// The request of whoever reads from now on, if somebody else did until now, or nobody knew.
+    /// Returns the standby request to serve now, if any: the active reader's own, or that of a successor if the active reader
+    /// has left.
     fn next(&mut self, listens: impl Fn(&Target) -> bool) -> Option<Waiting> {
         let account = &self.standby.front()?.to.account;
         let is_there = self.active.as_ref().is_some_and(|(inbox, _)| {
@@ -112,7 +114,7 @@ impl Single {
 }
 
 impl Engine {
-    /// Lets the next one read when the one before is gone, or less urgent.
+    /// Activates the next reader if the active one has left or has a lower priority.
     pub(super) fn look_for_active(&mut self, key: Key) {
         let (now_ns, outlet) = (self.now_ns, &self.parts.outlet);
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -137,7 +139,7 @@ impl Engine {
         let next = single.next(listens);
         if let Some(request) = next {
             consumer.waiting.push(request);
-            // Its predecessor's messages go first.
+            // Requeue the previous reader's messages now, so that they are delivered first.
             consumer.owners.iter_mut().for_each(|owners| owners.look_now());
             self.look_for_owners(key);
             self.make_ready(key);

@@ -1,4 +1,4 @@
-//! Handing a slice out: messages are read from the log, and go to those who wait.
+//! Dispatches a batch of deliveries (a slice): loads its messages from the log, and distributes them to the recipients.
 
 use bytes::Bytes;
 use mainstem_record::{Batch, Native};
@@ -16,14 +16,14 @@ use crate::outlet::{Delivery, Room, Status};
 use crate::types::PinnedClient;
 use crate::unpack::{Found, Unpacked, find};
 
-/// What a delivery costs on the way besides its subject, headers and payload, about: for flow control and rates.
+/// Estimated size of a delivery beyond its subject, headers and payload, for flow control and rate limits.
 const OVERHEAD_BYTES: u64 = 64;
-/// A slice ends once it has decompressed this much: its size was estimated from compressed bytes.
+/// A slice ends once it has decompressed this much, because its size was estimated from compressed bytes.
 const UNPACKED_BYTES: usize = 1 << 20;
-/// A queue reader's request ends after this much. It asks again when its client has caught up.
+/// A queue reader's request ends after this many bytes. The reader pulls again when its client has caught up.
 const BURST_BYTES: usize = 2 << 20;
 
-/// Delivers the picks to those who wait. Those that are neither in RAM nor among what was `read` stay for the next turn.
+/// Delivers the picks. Stops at the first that is neither in memory nor in `read`, and leaves the rest for a later slice.
 pub(super) fn hand_out(
     parts: &Parts,
     consumer: &mut Consumer,
@@ -75,7 +75,7 @@ pub(super) fn hand_out(
             (&mut given, share),
         )?;
         room = slice.room;
-        // Its messages are taken out, and it goes on with them.
+        // The slice stopped at a batch record: unpack it and continue with its messages.
         let Some(batch) = batch else { return Ok(room) };
         if unpacked_bytes >= UNPACKED_BYTES
             || (unpacked_bytes > 0 && parts.clock.steady_ns() > now_ns + super::TURN_NS)
@@ -106,7 +106,7 @@ pub(super) fn hand_out(
     Ok(room)
 }
 
-/// Leaves the picks from `at` on for a later slice.
+/// Defers the picks from index `at` on to a later slice.
 fn cut(consumer: &mut Consumer, picks: &mut Picks, at: usize, now_ns: u64, stop: Stop) {
     let rest = &picks.list[at..];
     consumer.put_back(rest);
@@ -119,10 +119,11 @@ fn cut(consumer: &mut Consumer, picks: &mut Picks, at: usize, now_ns: u64, stop:
     picks.stop = stop;
 }
 
-/// Where a message stands: which frame, and where in it.
+/// Location of a loaded message: the index of its frame (log entry or unpacked batch) and its ordinal there. `None` if it no
+/// longer exists.
 pub(super) type Held = Option<(u32, u32)>;
 
-/// Messages that follow each other and stand in one batch are in frame number `frame` now, as far as they were taken out.
+/// Points the leading picks that belong to an unpacked batch at its new `frame`.
 fn place(picks: &[Pick], unpacked: &Unpacked, frame: usize, places: &mut [Held]) {
     let record = |pick: &Pick| (pick.position.index, pick.position.ordinal);
     let first = picks.first().map(record);
@@ -137,8 +138,8 @@ fn place(picks: &[Pick], unpacked: &Unpacked, frame: usize, places: &mut [Held])
     }
 }
 
-/// The entries that hold the picks, and where each stands; none: it is not there any more. Ends before one that has to be read
-/// from the disk.
+/// Returns the log entries that hold the picks, and each pick's location in them. Stops before the first entry that must be read
+/// from disk.
 pub(super) fn load(
     parts: &Parts,
     picks: &[Pick],
@@ -186,7 +187,7 @@ fn delivery_of<'a>(
         frame,
         timestamp_ns: pick.position.timestamp_ns,
         stream_seq: pick.position.seq,
-        // What it will be: requests that are bounded in bytes count how long it is.
+        // Set in advance, because its length counts toward a request's byte limit.
         consumer_seq: consumer.delivered.consumer + 1,
         delivered: pick.count,
         pending: pick.pending,
@@ -199,7 +200,7 @@ fn delivery_of<'a>(
     }
 }
 
-/// Deliveries on their way to one recipient.
+/// Collects deliveries for the current recipient, and flushes them together.
 struct Slice<'a> {
     parts: &'a Parts,
     pinned: Option<&'a PinnedClient>,
@@ -210,8 +211,8 @@ struct Slice<'a> {
 }
 
 impl<'a> Slice<'a> {
-    /// Gives messages from number `at` on to those who wait, until there is none left or nobody takes more. Stops at one that
-    /// stands in a batch, which is returned.
+    /// Distributes the picks from index `at` on, until none is left or no recipient accepts more. Stops at a batch record, and
+    /// returns it for unpacking.
     fn give(
         &mut self,
         consumer: &mut Consumer,
@@ -228,7 +229,7 @@ impl<'a> Slice<'a> {
                 (Ok(Found::Message(native)), Some((frame, _))) => {
                     if consumer.dead.is_some() {
                         let life_ns = self.parts.outlet.life_ns(native.headers);
-                        // With ranks, an old message may come behind a new one.
+                        // With priorities, an expired message can follow an unexpired one, so check `max_age` here too.
                         let dead = consumer.dead.as_ref().filter(|_| consumer.ranks.is_some());
                         let most_ns = dead.and_then(|dead| dead.policy.max_age_ns);
                         let life_ns = life_ns.into_iter().chain(most_ns).min();
@@ -255,7 +256,7 @@ impl<'a> Slice<'a> {
                     return Ok(Some(batch));
                 }
                 (Ok(_), _) => self.skip(consumer, pick),
-                // What stands before it goes out: it is noted as delivered.
+                // Flush the earlier messages, which are already recorded as delivered.
                 (Err(error), _) => {
                     self.flush(consumer);
                     consumer.put_back(&picks[*at..]);
@@ -265,14 +266,14 @@ impl<'a> Slice<'a> {
             *at += 1;
         }
         self.flush(consumer);
-        // The next message is for the next one who waits.
+        // Round-robin: the next message goes to the next request.
         if *given > 0 {
             consumer.waiting.turn();
         }
         Ok(None)
     }
 
-    /// Gives a message to the one whose turn it is; false: nobody takes it.
+    /// Offers a message to the current recipient. Returns `false` if no recipient accepts it.
     fn offer(
         &mut self,
         consumer: &mut Consumer,
@@ -314,7 +315,7 @@ impl<'a> Slice<'a> {
         true
     }
 
-    /// Finds the request whose turn it is, and counts the message for it.
+    /// Moves the request that gets this message to the front, and charges the message to it. Returns `false` if there is none.
     fn turn(
         &mut self,
         consumer: &mut Consumer,
@@ -369,7 +370,7 @@ impl<'a> Slice<'a> {
         own.saturating_add_signed(self.parts.outlet.added_bytes(consumer, delivery)) as u64
     }
 
-    /// The request whose turn it is ends: after its messages, with a word.
+    /// Flushes the front request's messages and ends it, with `status` if given.
     fn end_request(&mut self, consumer: &mut Consumer, status: Option<&Status>) {
         self.flush(consumer);
         if let (Some(request), Some(status)) = (consumer.waiting.requests.pop_front(), status) {
@@ -377,7 +378,7 @@ impl<'a> Slice<'a> {
         }
     }
 
-    /// A message is not there any more.
+    /// Skips a message that no longer exists.
     fn skip(&mut self, consumer: &mut Consumer, pick: &Pick) {
         let seq = pick.position.seq;
         consumer.decline(pick);
@@ -389,7 +390,7 @@ impl<'a> Slice<'a> {
         }
     }
 
-    /// Sends what is collected to the one whose turn it was.
+    /// Sends the collected deliveries to the current recipient, and updates flow control and rate limiting.
     fn flush(&mut self, consumer: &mut Consumer) {
         if self.deliveries.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! What is due: acknowledgements that did not come, requests that end, heartbeats, consumers that nobody uses.
+//! Consumer timers: ack timeouts, request expiry, heartbeats and inactivity.
 
 use super::consumer::Consumer;
 use super::input::Key;
@@ -8,13 +8,14 @@ use crate::config::AckPolicy;
 use crate::letters::Cause;
 use crate::outlet::{Advisory, ConsumerEvent, Status};
 
-/// A consumer without a threshold of its own loses its runtime state when it was not used for so long.
+/// Idle time after which a consumer without an inactivity threshold is deactivated.
 const IDLE_NS: u64 = 30_000_000_000;
-/// One that never delivered anything loses it sooner where so many are in use: most queues of a great many only stand there.
+/// Above this many active consumers, those that never delivered are deactivated sooner: with very many queues, most are idle.
 const CROWD: usize = 1024;
 const IDLE_IN_CROWD_NS: u64 = 2_000_000_000;
 
-/// What is due for dead messages is seen to when the consumer is served: until then it is looked at so often.
+/// Minimum timer delay. Overdue dead messages are handled only when the consumer is served, so the timer repeats at this
+/// interval until then.
 const SOON_NS: u64 = 1_000_000;
 
 fn rests_after_ns(consumer: &Consumer, in_use: usize) -> u64 {
@@ -30,7 +31,7 @@ impl Engine {
         while let Some(timer) = self.timers.pop(self.now_ns) {
             match timer {
                 Timer::Consumer(key) if self.consumers.contains_key(&key) => self.tick(key),
-                // A queue that waits for its turn.
+                // A queue whose staggered activation is due.
                 Timer::Consumer(key) => {
                     self.put_in_use(key, false);
                 }
@@ -58,7 +59,7 @@ impl Engine {
         self.arm(key);
     }
 
-    /// Sets when the consumer is to be looked at again.
+    /// Sets the consumer's timer to its earliest deadline.
     pub(super) fn arm(&mut self, key: Key) {
         let in_use = self.consumers.len();
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -70,7 +71,7 @@ impl Engine {
             } else if push.wait.is_none() {
                 let awaited = self.parts.registry.awaited();
                 push.wait = Some(awaited.wait(&push.to, key, &self.parts.desk));
-                // Who came in between is seen by another look.
+                // Check again, in case a subscription arrived just before the registration.
                 push.look_ns = self.now_ns;
             }
         }
@@ -120,7 +121,7 @@ impl Engine {
         }
     }
 
-    /// Queues what was not acknowledged in time, or gives it up.
+    /// Requeues or abandons the messages whose ack wait has ended.
     fn redeliver_expired(&mut self, key: Key) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -130,7 +131,7 @@ impl Engine {
         }
     }
 
-    /// Delivers a message again, if the consumer's limit allows it.
+    /// Queues a message for redelivery, or abandons or dead-letters it at the delivery limit.
     pub(super) fn again(&mut self, key: Key, seq: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -164,7 +165,7 @@ impl Engine {
         }
     }
 
-    /// A message was delivered as often as the consumer allows.
+    /// Stops delivering a message that reached the delivery limit, and emits an advisory.
     pub(super) fn give_up(&mut self, key: Key, seq: u64, deliveries: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -184,11 +185,11 @@ impl Engine {
                 deliveries,
             },
         );
-        // Another message may wait for its room.
+        // This frees capacity under `max_ack_pending`.
         self.make_ready(key);
     }
 
-    /// Somebody may listen to the deliver subject now.
+    /// Checks interest immediately, after a subscription that may match the deliver subject.
     pub(super) fn listened(&mut self, key: Key) {
         if let Some(push) = self
             .consumers
@@ -259,7 +260,7 @@ impl Engine {
                 if request.next_heartbeat_ns.is_none_or(|due| due > now_ns) {
                     return true;
                 }
-                // It would wait for acknowledgements only.
+                // End a `no_wait` request instead: it would only be waiting for acks to free capacity.
                 if request.is_satisfied() {
                     outlet.status(&request.to, handle, &Status::NoMessages);
                     return false;
@@ -287,7 +288,8 @@ impl Engine {
         }
     }
 
-    /// Lets go of a consumer that nobody uses: of its runtime state, or of all of it where it has a threshold.
+    /// Deactivates an idle consumer, or deletes it if it has an inactivity threshold. Returns whether it did either, or the
+    /// consumer was already inactive.
     fn retire(&mut self, key: Key) -> bool {
         let in_use = self.consumers.len();
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -300,7 +302,7 @@ impl Engine {
                 !consumer.waiting.is_empty()
             }
         };
-        // The clients of a migrated consumer cannot come before its stream is complete.
+        // The clients of a migrated consumer cannot connect before its stream is complete.
         let is_importing = |view: &mut crate::machine::View| {
             view.stream(key.0)
                 .is_some_and(|stream| stream.config.is_importing())
@@ -312,7 +314,7 @@ impl Engine {
         let idle_ns = self.now_ns.saturating_sub(consumer.used_ns);
         match consumer.inactive_threshold_ns() {
             Some(threshold_ns) => {
-                // What is delivered may still be at work: the threshold begins when its time is over.
+                // Clients may still be processing deliveries, so the threshold starts at the last ack deadline.
                 let last_ns = consumer.pending.last_deadline().unwrap_or(0);
                 let busy = !consumer.is_push() && last_ns.saturating_add(threshold_ns) > self.now_ns;
                 if idle_ns < threshold_ns || busy {
@@ -328,7 +330,7 @@ impl Engine {
                 if idle_ns < rests_after_ns(consumer, in_use) {
                     return false;
                 }
-                // What the machine does not know would be lost.
+                // Deactivating would lose uncommitted progress.
                 let is_known = consumer.news.is_empty() && self.proposal.is_none();
                 let is_due = consumer
                     .dead
@@ -357,7 +359,7 @@ impl Engine {
 
     fn delete_unused(&mut self, key: Key) {
         let (stream, consumer) = key;
-        // Whether it worked shows when the machine says that the consumer is gone.
+        // The outcome is not awaited: success shows up as a state machine change.
         drop(
             self.parts
                 .door
@@ -376,7 +378,7 @@ impl Engine {
         self.arm(key);
     }
 
-    /// A consumer is not in use any more.
+    /// Drops a consumer's runtime state.
     pub(crate) fn drop_consumer(&mut self, key: Key) {
         let Some(consumer) = self.consumers.remove(&key) else {
             return;

@@ -1,14 +1,14 @@
-//! When something is due: one time a consumer or stream, soonest first.
+//! A timer heap with one deadline per key.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::hash::Hash;
 
-/// Keys and when each is due. Setting a key again replaces its time.
+/// Deadlines by key. Setting a key again replaces its deadline.
 #[derive(Debug)]
 pub(super) struct Timers<K> {
     heap: BinaryHeap<Reverse<(u64, K)>>,
-    /// The time of each key that counts; other times in the heap mean nothing.
+    /// The current deadline of each key. Heap entries that differ are stale.
     due: HashMap<K, u64, foldhash::fast::FixedState>,
 }
 
@@ -25,7 +25,7 @@ where
 }
 
 impl<K: Ord + Hash + Copy> Timers<K> {
-    /// Sets when `key` is due; `None`: not at all.
+    /// Sets the deadline of `key`; `None` cancels it.
     pub(super) fn set(&mut self, key: K, at_ns: Option<u64>) {
         let Some(at_ns) = at_ns else {
             self.due.remove(&key);
@@ -39,14 +39,14 @@ impl<K: Ord + Hash + Copy> Timers<K> {
         }
     }
 
-    /// Makes `key` due at `at_ns`, unless it is due before that.
+    /// Sets the deadline of `key` to `at_ns`, unless it already has an earlier one.
     pub(super) fn no_later(&mut self, key: K, at_ns: u64) {
         if self.due.get(&key).is_none_or(|&due| due > at_ns) {
             self.set(key, Some(at_ns));
         }
     }
 
-    /// The next key that is due at `now_ns`; it is not set any more.
+    /// Removes and returns the next key that is due at `now_ns`.
     pub(super) fn pop(&mut self, now_ns: u64) -> Option<K> {
         while let Some(&Reverse((at_ns, key))) = self.heap.peek() {
             let counts = self.due.get(&key) == Some(&at_ns);
@@ -62,7 +62,7 @@ impl<K: Ord + Hash + Copy> Timers<K> {
         None
     }
 
-    /// When the next key is due.
+    /// The earliest deadline.
     pub(super) fn next(&mut self) -> Option<u64> {
         while let Some(&Reverse((at_ns, key))) = self.heap.peek() {
             if self.due.get(&key) == Some(&at_ns) {

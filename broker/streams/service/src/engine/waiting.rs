@@ -1,4 +1,4 @@
-//! Pull requests that wait for messages.
+//! Pull requests that are waiting for messages.
 
 use std::collections::VecDeque;
 
@@ -8,37 +8,38 @@ use mainstem_core::auth::Reader;
 use crate::outlet::{Outlet, Selector, Status, Target};
 use crate::types::{PullPriority, PullRequest, Window};
 
-/// One request.
+/// A pull request that is waiting for messages.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) to: Target,
     pub(super) asker: Bytes,
     pub(super) reader: Reader,
-    /// Those that are less urgent get what this one leaves.
+    /// Requests with a higher value are served first; lower ones get only what is left.
     pub(super) urgency: i64,
     pub(super) priority: Option<Box<PullPriority>>,
     pub(super) is_bare: bool,
-    /// It takes only some messages of its queue.
+    /// Restricts the request to matching messages of its queue.
     pub(super) selector: Option<Selector>,
-    /// Messages that it still wants.
+    /// Remaining messages of the requested batch.
     pub(super) left: u64,
-    /// Bytes that it still takes; `None`: any.
+    /// Remaining byte budget; `None`: unlimited.
     pub(super) bytes_left: Option<u64>,
-    /// Messages that it got.
+    /// Number of messages delivered so far.
     pub(super) delivered: u64,
-    /// Bytes sent since its reader last asked.
+    /// Bytes sent since its reader last pulled.
     pub(super) burst_bytes: usize,
     pub(super) no_wait: bool,
     pub(super) expires_ns: Option<u64>,
     pub(super) heartbeat_ns: u64,
-    /// When its next heartbeat is due; `None`: it wants none.
+    /// Monotonic time of the next heartbeat; `None` if none were requested.
     pub(super) next_heartbeat_ns: Option<u64>,
-    /// That of a reader, with a hash of its inbox: it is looked for among all that wait, with each request.
+    /// A queue reader's window, with a hash of its inbox. The hash speeds up the search for this request that each further pull
+    /// makes.
     pub(super) window: Option<(Window, u64)>,
 }
 
 impl Waiting {
-    /// When it expires or wants a heartbeat.
+    /// Time of the request's expiry or next heartbeat, whichever is first.
     fn next_time(&self) -> Option<u64> {
         self.expires_ns.into_iter().chain(self.next_heartbeat_ns).min()
     }
@@ -47,12 +48,12 @@ impl Waiting {
         self.expires_ns.is_some_and(|expires| expires <= now_ns)
     }
 
-    /// It does not wait for more than there was: the time that it gave was for the first message.
+    /// Whether this `no_wait` request should end when messages run out. Its expiry only bounds the wait for the first message.
     pub(super) fn is_satisfied(&self) -> bool {
         self.no_wait && (self.expires_ns.is_none() || self.delivered > 0)
     }
 
-    /// Counts a message of `bytes`; false: the request does not take it, because it is too large for what is left.
+    /// Charges a message of `bytes` to the request. Returns `false` if it exceeds the remaining byte budget.
     pub(super) fn take(&mut self, bytes: u64) -> bool {
         if let Some(left) = &mut self.bytes_left {
             let Some(rest) = left.checked_sub(bytes) else {
@@ -68,20 +69,20 @@ impl Waiting {
         true
     }
 
-    /// A heartbeat or a message was sent.
+    /// Restarts the heartbeat interval after a heartbeat or message was sent.
     pub(super) fn beat(&mut self, now_ns: u64) {
         if self.heartbeat_ns > 0 {
             self.next_heartbeat_ns = Some(now_ns + self.heartbeat_ns);
         }
     }
 
-    /// Both are of the same reader.
+    /// Whether both requests come from the same reader.
     pub(super) fn is_of_same(&self, other: &Self) -> bool {
         let hash = |request: &Self| request.window.map(|(_, hash)| hash);
         hash(self) == hash(other) && self.to.subject == other.to.subject
     }
 
-    /// Takes in another request of its reader, who has `room` for both together.
+    /// Merges a further request of the same reader, whose `credit` limits their combined batch.
     pub(super) fn add(&mut self, other: &Self, room: u64) {
         self.left += other.left.min(room.saturating_sub(self.left));
         self.expires_ns = self.expires_ns.max(other.expires_ns);
@@ -89,7 +90,7 @@ impl Waiting {
         self.burst_bytes = 0;
     }
 
-    /// What to say when it ends before it got all.
+    /// The status for a request that ends before its batch is complete.
     pub(super) fn timeout(&self) -> Status {
         Status::RequestTimeout {
             messages: self.left,
@@ -97,7 +98,7 @@ impl Waiting {
         }
     }
 
-    /// What to say when the node stops.
+    /// The status for a request that ends because the node stops.
     pub(super) fn shutdown(&self) -> Status {
         Status::ServerShutdown {
             messages: self.left,
@@ -105,7 +106,7 @@ impl Waiting {
         }
     }
 
-    /// What it still asks for, of the node that leads from now on.
+    /// The unfulfilled part of the request, for resubmission to the next leader.
     pub(super) fn rest(&self, now_ns: u64) -> PullRequest {
         let left_ns = |expires_ns: u64| expires_ns.saturating_sub(now_ns).max(1);
         let expires_ns = match self.is_satisfied() {
@@ -117,7 +118,7 @@ impl Waiting {
             expires_ns,
             no_wait: self.no_wait,
             max_bytes: self.bytes_left.unwrap_or(0),
-            // As often as can be asked for in the time that is left.
+            // A heartbeat interval may be at most half of the remaining expiry.
             idle_heartbeat_ns: self.heartbeat_ns.min(expires_ns / 2),
             reply: self.to.subject.clone(),
             asker: self.asker.clone(),
@@ -127,7 +128,7 @@ impl Waiting {
         }
     }
 
-    /// What to say when its messages are there, but not its bytes.
+    /// The status for a request whose batch is complete with byte budget left over; otherwise `None`.
     pub(super) fn completed(&self) -> Option<Status> {
         let bytes = self.bytes_left.filter(|&bytes| bytes > 0)?;
         Some(Status::BatchCompleted {
@@ -144,15 +145,15 @@ impl Waiting {
     }
 }
 
-/// The requests of one consumer, in the order of their turns.
+/// A consumer's waiting pull requests, in the order in which they are served.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     pub(super) requests: VecDeque<Waiting>,
-    /// Nothing of the requests is due before this; `None`: never.
+    /// Lower bound on the next expiry or heartbeat of any request; `None`: never.
     due_ns: Option<u64>,
-    /// There may be some that do not wait.
+    /// Whether any request may have `no_wait` set.
     pub(super) any_no_wait: bool,
-    /// The [generation](Outlet::access_generation) in which all requests were last authorized.
+    /// The [generation](StreamEvents::access_generation) in which all requests were last authorized.
     pub(super) authorized: Option<u64>,
 }
 
@@ -164,7 +165,7 @@ impl Queue {
         self.requests.insert(before.map_or(0, |at| at + 1), request);
     }
 
-    /// Requests that share the messages: those that are as urgent as the first one.
+    /// Number of requests with the same priority as the first, which share the messages.
     pub(super) fn peers(&self) -> usize {
         match (self.requests.front(), self.requests.back()) {
             (Some(first), Some(last)) if first.urgency != last.urgency => {
@@ -175,7 +176,7 @@ impl Queue {
         }
     }
 
-    /// The first request has had its turn.
+    /// Moves the first request behind the others of its priority.
     pub(super) fn turn(&mut self) {
         let peers = self.peers();
         if peers > 1
@@ -193,7 +194,7 @@ impl Queue {
         self.requests.is_empty()
     }
 
-    /// Messages that all of them still want, as far as that is not more than `enough`.
+    /// Total messages that the requests still want, capped at `max`.
     pub(super) fn wanted(&self, enough: u64) -> u64 {
         let mut sum = 0_u64;
         for request in &self.requests {
@@ -205,7 +206,7 @@ impl Queue {
         sum
     }
 
-    /// When one expires or wants a heartbeat, or somewhat before that.
+    /// Lower bound on the time of the next expiry or heartbeat.
     pub(super) fn next_time(&self) -> Option<u64> {
         self.due_ns.filter(|_| !self.requests.is_empty())
     }
@@ -214,13 +215,13 @@ impl Queue {
         self.next_time().is_some_and(|due_ns| due_ns <= now_ns)
     }
 
-    /// Works out anew when the next one is due, and whether all of them wait.
+    /// Recomputes `due_ns` and `any_no_wait`.
     pub(super) fn look_through(&mut self) {
         self.due_ns = self.requests.iter().filter_map(Waiting::next_time).min();
         self.any_no_wait = self.requests.iter().any(|request| request.no_wait);
     }
 
-    /// Forgets the first ones, as long as their senders do not listen any more.
+    /// Drops requests from the front until one's inbox has a subscriber.
     pub(super) fn drop_deaf_front(&mut self, outlet: &dyn Outlet) {
         while let Some(request) = self.requests.front()
             && !outlet.has_interest(&request.to.account, &request.to.subject)
@@ -229,7 +230,7 @@ impl Queue {
         }
     }
 
-    /// Forgets those whose senders do not listen any more.
+    /// Drops all requests whose inbox has no subscriber.
     pub(super) fn drop_deaf(&mut self, outlet: &dyn Outlet) {
         self.requests
             .retain(|request| outlet.has_interest(&request.to.account, &request.to.subject));

@@ -1,4 +1,4 @@
-//! A node's part in a cluster: what is asked of other nodes, and where a stream is.
+//! Cluster-aware lookups: locating streams and their leaders, read barriers, and fetching stream info from peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,23 +18,22 @@ use crate::replicas::lane::Lane;
 use crate::types::{ClusterInfo, InfoOptions, Replica, StreamInfo, StreamSummary};
 use mainstem_storage::Kept;
 
-/// How long a request waits for somebody to lead its stream's group: an election takes one to two seconds.
+/// Time that a request waits for its group to have a leader. An election takes one to two seconds.
 pub(crate) const LEADER_PATIENCE: Duration = Duration::from_secs(4);
 
-/// Time between two looks at whether a group is known.
+/// Interval between checks for a newly added group.
 const GROUP_LOOK: Duration = Duration::from_millis(20);
 
-/// Streams of one question to another node at most.
+/// Maximum streams per describe request to a peer.
 const DESCRIBED: usize = 1024;
 
-/// Which node answers for a stream.
+/// The location of a stream's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// This one.
     Here,
-    /// Another one, by its number.
+    /// The peer with this node ID.
     There(u64),
-    /// None leads the stream's group now, as far as is known.
+    /// No reachable leader is known.
     Nowhere,
 }
 
@@ -49,15 +48,15 @@ impl From<Leader> for Place {
 }
 
 impl Streams {
-    /// The node is, or was, part of a cluster: it never begins one again.
+    /// Whether this node is or was part of a cluster. If so, it must never bootstrap one.
     pub async fn has_begun(&self) -> bool {
         self.meta_group.is_begun().await
     }
 
-    /// Begins a cluster, of this node and those who want it to. Only where it is certain that there is none yet.
+    /// Bootstraps a cluster of this node and `others`. Call it only when it is certain that none exists yet.
     ///
     /// # Errors
-    /// What the group of names says.
+    /// The metadata group cannot be initialized.
     pub async fn begin_cluster(
         &self,
         others: BTreeMap<u64, String>,
@@ -69,12 +68,11 @@ impl Streams {
         Ok(())
     }
 
-    /// The nodes of the cluster, and where they are.
+    /// Returns the address of each cluster node.
     pub fn nodes(&self) -> BTreeMap<u64, String> {
         self.controller.nodes()
     }
 
-    /// Which node answers for a stream that is known here.
     pub fn place_of(&self, stream: &StreamRef) -> Place {
         match &self.peers {
             None => Place::Here,
@@ -82,7 +80,7 @@ impl Streams {
         }
     }
 
-    /// The nodes that have a replica of a stream, and those of them that can be reached, this one among them.
+    /// Returns the nodes with a replica of the stream, and the subset that is reachable, which includes this node.
     pub fn replicas_of(&self, stream: &StreamRef) -> (Vec<u64>, Vec<u64>) {
         let Some(peers) = &self.peers else {
             return (vec![self.node_id()], vec![self.node_id()]);
@@ -95,7 +93,7 @@ impl Streams {
         (all, there)
     }
 
-    /// The other nodes that can be reached, and the addresses by which this one does.
+    /// Returns the ID and address of each connected peer.
     pub fn others(&self) -> Vec<(u64, Box<str>)> {
         let Some(peers) = &self.peers else {
             return Vec::new();
@@ -106,40 +104,41 @@ impl Streams {
         })
     }
 
-    /// The nodes of the cluster, whether they can be reached or not.
+    /// Returns the IDs of all cluster nodes, reachable or not.
     pub fn node_ids(&self) -> Vec<u64> {
         self.meta
             .with_members(|members| members.nodes().map(|node| node.id).collect())
     }
 
-    /// The cluster's name; empty: the node is alone.
+    /// Returns the cluster name, which is empty on a standalone node.
     pub fn cluster_name(&self) -> &str {
         self.peers.as_ref().map_or("", |peers| peers.cluster())
     }
 
-    /// Since when this node leads the group of a stream, nanoseconds since the Unix epoch; `None`: it does not.
+    /// Returns when this node became the stream's leader, in nanoseconds since the Unix epoch, or `None` if it is not the
+    /// leader.
     pub fn leads_since(&self, stream: &StreamRef) -> Option<u64> {
         let lane = self.leading_lane(stream.group())?;
         Some(lane.leads_since_ns.load(Ordering::Relaxed))
     }
 
-    /// There are, or may be, other nodes.
+    /// Whether this node runs in cluster mode, even if it has no peers yet.
     pub fn is_clustered(&self) -> bool {
         self.peers.is_some()
     }
 
-    /// Which node answers for the stream of that name; `None`: no such stream is known here.
+    /// Locates the leader of the named stream. Returns `None` if this node does not know the stream.
     pub fn place(&self, account: &str, stream: &str) -> Option<Place> {
         let stream = self.registry.find(account, stream)?;
         Some(self.place_of(&stream))
     }
 
-    /// Which node answers for a stream. While none does, waits for one.
+    /// Locates a stream's leader, waiting up to [`LEADER_TIMEOUT`] if there is none.
     pub async fn place_when_led(&self, stream: &StreamRef) -> Place {
         match self.place_of(stream) {
             Place::Nowhere => {
                 let led = self.lanes.wait_for_leader(stream.group());
-                // Who asks is told if it takes too long.
+                // After a timeout, the caller gets `Unknown`.
                 let _ = tokio::time::timeout(LEADER_PATIENCE, led).await;
                 self.place_of(stream)
             }
@@ -147,18 +146,18 @@ impl Streams {
         }
     }
 
-    /// All names are known here that were known anywhere before this call.
+    /// Waits until this node has all metadata changes committed before the call.
     ///
     /// # Errors
-    /// [`Error::NotAvailable`]: no majority of nodes can be reached.
+    /// [`Error::NotAvailable`]: the metadata group has no quorum.
     pub async fn refresh(&self) -> Result<(), Error> {
         self.barrier().await
     }
 
-    /// The stream of that name, also if another node created it just now.
+    /// Finds a stream by name, even if another node has only just created it.
     ///
     /// # Errors
-    /// [`Error::StreamNotFound`]; [`Error::NotAvailable`] where nobody can say.
+    /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if the metadata group has no quorum.
     pub async fn look_up(&self, account: &str, stream: &str) -> Result<StreamRef, Error> {
         match self.find(account, stream) {
             Err(Error::StreamNotFound) => {
@@ -169,14 +168,14 @@ impl Streams {
         }
     }
 
-    /// The node does not lead the stream's group, although that was thought.
+    /// Drops `node` as the cached leader of the stream's group.
     pub fn forget_leader(&self, account: &str, stream: &str, node: u64) {
         if let (Some(peers), Some(stream)) = (&self.peers, self.registry.find(account, stream)) {
             peers.forget_leader(stream.group(), node);
         }
     }
 
-    /// Whatever was changed about names before this call is known here when it returns.
+    /// Metadata read barrier: on return, all changes committed before the call are in the local registry.
     #[crate::boxed]
     pub(crate) async fn barrier(&self) -> Result<(), Error> {
         if self.peers.is_some() {
@@ -190,18 +189,18 @@ impl Streams {
         Ok(())
     }
 
-    /// Waits a while until a group is known here that was added just now.
+    /// Waits up to [`LEADER_TIMEOUT`] for this node to learn of a newly added group.
     pub(super) async fn await_group(&self, group: u32) {
         let known = async {
             while !self.lanes.knows(group) {
                 tokio::time::sleep(GROUP_LOOK).await;
             }
         };
-        // Who needs it sees that it is not there.
+        // After a timeout, the caller's own lookup fails.
         let _ = tokio::time::timeout(LEADER_PATIENCE, known).await;
     }
 
-    /// Which nodes hold a group.
+    /// Describes a group's leader and replicas. Returns `None` on a standalone node.
     pub(crate) fn cluster_info(&self, group: u32) -> Option<ClusterInfo> {
         let peers = self.peers.as_ref()?;
         let leader = match self.lanes.leader(group) {
@@ -239,17 +238,17 @@ impl Streams {
         })
     }
 
-    /// This node has a replica of the stream, which may be behind.
+    /// Whether this node has a replica of the stream, up to date or not.
     pub fn has_replica(&self, account: &str, stream: &str) -> bool {
         let stream = self.registry.find(account, stream);
         stream.is_some_and(|stream| self.lanes.get(stream.group()).is_some())
     }
 
-    /// What was acknowledged before this call, by whatever node, can be read from this node's replica of the stream after
-    /// it. Many calls share one round between the nodes.
+    /// Read barrier for a stream: afterwards the local replica has everything that any node acknowledged before the call.
+    /// Concurrent calls share one round trip.
     ///
     /// # Errors
-    /// [`Error::NotAvailable`]: no majority of replicas can be reached. [`Error::StreamNotFound`].
+    /// [`Error::NotAvailable`] if the group has no quorum, or [`Error::StreamNotFound`].
     pub async fn catch_up(&self, account: &str, stream: &str) -> Result<(), Error> {
         self.caught_up(account, stream).await.map(drop)
     }
@@ -265,12 +264,12 @@ impl Streams {
         &self.outlet
     }
 
-    /// The number of this node; 0: it is alone.
+    /// Returns this node's ID, or 0 if it is standalone.
     pub fn node_id(&self) -> u64 {
         self.peers.as_ref().map_or(0, |peers| peers.node_id())
     }
 
-    /// Why so many more bytes can not be stored in a stream, as far as limits of its account and of this node go.
+    /// Returns the error if storing `bytes` more in the stream would exceed its account's or this node's limit.
     pub(crate) fn is_over(&self, stream: StreamId, bytes: usize) -> Option<Error> {
         self.registry.by_id(stream)?.is_over(bytes)
     }
@@ -279,12 +278,12 @@ impl Streams {
         self.lanes.leader(group)
     }
 
-    /// The lane of a group that this node leads.
+    /// Returns the local replica of a group, if it is the leader.
     pub(crate) fn leading_lane(&self, group: u32) -> Option<Arc<Lane>> {
         self.lanes.get(group).filter(|lane| lane.leads())
     }
 
-    /// What a stream is and holds, as the node that leads its group says.
+    /// Fetches a stream's info from its leader.
     #[crate::boxed]
     pub(crate) async fn describe_at_leader(&self, placed: &Arc<Placed>) -> Result<StreamInfo, Error> {
         let (Leader::There(node), Some(peers)) = (self.lanes.leader(placed.group), &self.peers) else {
@@ -302,7 +301,7 @@ impl Streams {
         }
     }
 
-    /// The same for many. Those of groups that nobody answers for now are left out.
+    /// Fetches the info of many streams from their leaders, omitting those whose leader is unavailable.
     pub(crate) async fn describe_all(&self, all: &[Arc<Placed>]) -> Vec<StreamInfo> {
         let mut found: BTreeMap<StreamId, StreamInfo> = BTreeMap::new();
         let mut elsewhere: BTreeMap<u64, Vec<StreamId>> = BTreeMap::new();
@@ -333,7 +332,7 @@ impl Streams {
         all.iter().filter_map(with_place).collect()
     }
 
-    /// The same, with those of groups that nobody answers for as their names say.
+    /// Like [`describe_all`](Self::describe_all), but falls back to metadata for streams whose leader is unavailable.
     pub(crate) async fn describe_or_name(&self, all: &[Arc<Placed>]) -> Vec<StreamInfo> {
         let mut described = self.describe_all(all).await.into_iter().peekable();
         let one = |placed: &Arc<Placed>| {
@@ -344,7 +343,7 @@ impl Streams {
         all.iter().filter_map(one).collect()
     }
 
-    /// A stream of which nothing is known but its name and what stands with it.
+    /// Builds a stream's info from its metadata record alone, with an empty state and no leader.
     fn known_by_name(&self, placed: &Placed) -> StreamInfo {
         let cluster = self.cluster_info(placed.group);
         StreamInfo {
@@ -360,12 +359,12 @@ impl Streams {
         }
     }
 
-    /// What this node's replicas say of streams.
+    /// Describes streams from this node's replicas.
     pub(crate) fn describe_here(&self, ids: &[StreamId]) -> Vec<(StreamId, StreamInfo)> {
         let lanes = self.lanes.all();
         let holds = |lane: &&Arc<Lane>, id| lane.machine.with(|view| view.stream(id).is_some());
         let one = |id: &StreamId| {
-            // Its name may come later than its data.
+            // The data can reach this node before the metadata record does.
             let named = self.meta.with(|names| names.get(*id));
             let lane = match named {
                 Some(placed) => self.lane_of(&placed)?,
@@ -378,7 +377,7 @@ impl Streams {
     }
 }
 
-/// How a stream's group keeps its log.
+/// Returns the durability that a stream's group must have.
 pub(crate) fn kept(config: &StreamConfig) -> Kept {
     match (config.storage, config.persist_mode) {
         (Storage::File, PersistMode::Default) => Kept::Synced,

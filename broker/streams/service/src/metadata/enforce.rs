@@ -1,4 +1,4 @@
-//! Putting a route in force on all nodes, including those that cannot be reached.
+//! Ensures that a route change takes effect on all nodes, including unreachable ones.
 
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ impl Streams {
         }
     }
 
-    /// Returns when every node either knows what was committed before `since`, or has lost its [lease](ROUTE_LEASE). That covers
-    /// the configurations of all streams, and the [routes in this one](crate::Outlet::catch_up).
+    /// Waits until every node either knows what was committed before `since`, or has lost its [lease](ROUTE_LEASE). That covers
+    /// the configurations of all streams, and the [routes stored in this one](crate::StreamEvents::catch_up).
     #[crate::boxed]
     pub async fn enforce(&self, stream: StreamId, since: Instant) {
         let deadline = since + ROUTE_LEASE + MARGIN;
@@ -71,7 +71,7 @@ impl Streams {
         }
     }
 
-    /// Returns when the outlet knows every change to the account's streams that was committed before the call.
+    /// Waits until the frontends have been notified of every change to the account's streams that was committed before the call.
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: there is no quorum, or a stream's group is not known here yet.

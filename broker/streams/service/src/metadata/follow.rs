@@ -1,4 +1,4 @@
-//! Following the group of names: what other nodes created, changed and removed is known here as well.
+//! Applies committed metadata changes to this node's registry, and propagates this node's changes to its peers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,26 +14,26 @@ use crate::meta::Placed;
 use crate::peers::{Answered, Captured, Captures, Peers, Question};
 use crate::service::HANDED_OVER;
 
-/// How long the other nodes have to hear of a change of names before it is answered.
+/// Maximum time that a response waits for peers to learn of a metadata change.
 const SPREAD: Duration = Duration::from_secs(1);
 
-/// Streams of one answer about what they capture at most.
+/// Maximum streams per response to a client-only node's request for captured subjects.
 const MOST_CAPTURES: usize = 1024;
 
 impl Streams {
-    /// Returns when the other nodes know what was changed of a stream: whoever is answered then may use it through any of them.
-    /// One that does not say so in time learns it later.
+    /// Waits until all peers know of a change to a stream, so that a client can then use it through any node. A peer that does
+    /// not confirm in time learns of it later.
     #[crate::boxed]
     pub(crate) async fn spread(&self, stream: StreamId) {
         let Some(peers) = &self.peers else { return };
         let others = peers.transport().peers();
         let told = others.iter().map(|other| self.tell_of(peers, other.id, stream));
-        // Later is as good: those who serve clients by then ask what there is.
+        // A timeout is harmless: a lookup of an unknown stream takes a read barrier.
         let _ = tokio::time::timeout(SPREAD, join_all(told)).await;
     }
 
-    /// Returns when a node knows what was changed of a stream. One that can not be reached is waited for while this node is new:
-    /// they may be about to find each other, and the other one may serve clients already.
+    /// Waits until a peer knows of a change to a stream. A disconnected peer is waited for only shortly after startup, when it
+    /// may be about to connect and may already serve clients.
     async fn tell_of(&self, peers: &Peers, node: u64, stream: StreamId) {
         let question = Question::Named(vec![stream]);
         loop {
@@ -49,8 +49,8 @@ impl Streams {
         }
     }
 
-    /// What streams capture, for a node that has none: those behind a number, the first `most` of them. Nothing, where no name
-    /// has changed since a version.
+    /// Lists the captured subjects of up to `limit` streams with IDs above `after`, for a client-only node. The list is empty if
+    /// the metadata is still at `version`.
     pub(crate) async fn captured(&self, version: u64, after: StreamId, most: u64) -> Answered<Captures> {
         if let Err(error) = self.barrier().await {
             return Answered::Refused(error);
@@ -77,25 +77,25 @@ impl Streams {
         })
     }
 
-    /// Takes over what changed since the last call.
+    /// Applies the metadata changes since the last call to the registry.
     pub(crate) fn follow_names(&self) {
         self.follow_all(|| self.meta.take_changed());
     }
 
     /// Consumers start only when all of the streams are registered: they may dead-letter to each other.
     pub(crate) fn follow_all(&self, changed: impl FnOnce() -> BTreeSet<StreamId>) {
-        // One after the other: what was taken by one call is done before another one says that there is nothing.
+        // Serialized, so that a call that finds no changes returns only after a concurrent call has applied them.
         let _following = self.following.lock();
         let new: Vec<_> = changed().into_iter().filter_map(|id| self.follow(id)).collect();
         new.iter().for_each(start_consumers);
     }
 
-    /// Takes over one stream, which this node changed.
+    /// Applies this node's own change to one stream to the registry.
     pub(crate) fn follow_now(&self, id: StreamId) {
         self.follow_all(|| [id].into());
     }
 
-    /// Returns the stream if it is new.
+    /// Updates one stream's registry entry from its metadata record. Returns the stream if it is new.
     fn follow(&self, id: StreamId) -> Option<StreamRef> {
         let placed = self.meta.with(|names| names.get(id));
         let known = self.registry.by_id(id);
@@ -115,8 +115,8 @@ impl Streams {
         None
     }
 
-    /// Follows a stream to the group where it is now, and looks after its move. A group that is not known yet is followed
-    /// later.
+    /// Points a stream's handle at its current group, and wakes the tasks that wait on its move. If the group is not known yet,
+    /// [`register_group`](Self::register_group) repeats this later.
     fn reseat(&self, stream: &StreamRef, placed: &Placed) {
         stream.set_moving(placed.moves.to.is_some());
         let before = stream.seat();
@@ -132,12 +132,12 @@ impl Streams {
                 lane.heights.end(stream.id());
             }
         }
-        // Publishes that were kept aside have their turn, or are told that they have to wait.
+        // The old group's proposer can now redirect or retry the publishes it has buffered.
         before.door.wake();
         self.moves_changed.notify_waiters();
     }
 
-    /// Streams of a group that came to be known after their names.
+    /// Registers the streams whose metadata records arrived before their group was known.
     pub(crate) fn register_group(&self, group: u32) {
         let of_group = |placed: &&Arc<Placed>| placed.group == group;
         let _following = self.following.lock();

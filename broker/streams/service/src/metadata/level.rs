@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::level::{LEVEL, Level, Level2, Level4, Level5, Level6, assume_active};
 use crate::meta::{Members, MetaCommand};
 
-/// Between two tries to raise the level for those who do not wait for that.
+/// Minimum delay between background attempts to activate a version.
 const AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -34,17 +34,17 @@ impl Streams {
         self.level().await
     }
 
-    /// Like [`level_2`](Streams::level_2), for version 4.
+    /// Like [`require_format_2`](Streams::require_format_2), for version 4.
     pub async fn level_4(&self) -> Result<Option<Level4>, Error> {
         self.level().await
     }
 
-    /// Like [`level_2`](Streams::level_2), for version 5.
+    /// Like [`require_format_2`](Streams::require_format_2), for version 5.
     pub async fn level_5(&self) -> Result<Option<Level5>, Error> {
         self.level().await
     }
 
-    /// Like [`level_2`](Streams::level_2), for version 6.
+    /// Like [`require_format_2`](Streams::require_format_2), for version 6.
     pub async fn level_6(&self) -> Result<Option<Level6>, Error> {
         self.level().await
     }
@@ -54,17 +54,17 @@ impl Streams {
         self.try_level()
     }
 
-    /// Like [`try_level_2`](Streams::try_level_2), for version 4.
+    /// Like [`try_format_2`](Streams::try_format_2), for version 4.
     pub fn try_level_4(self: &Arc<Self>) -> Option<Level4> {
         self.try_level()
     }
 
-    /// Like [`try_level_2`](Streams::try_level_2), for version 5.
+    /// Like [`try_format_2`](Streams::try_format_2), for version 5.
     pub fn try_level_5(self: &Arc<Self>) -> Option<Level5> {
         self.try_level()
     }
 
-    /// Like [`try_level_2`](Streams::try_level_2), for version 6.
+    /// Like [`try_format_2`](Streams::try_format_2), for version 6.
     pub fn try_level_6(self: &Arc<Self>) -> Option<Level6> {
         self.try_level()
     }
@@ -116,7 +116,8 @@ impl Streams {
         Ok(true)
     }
 
-    /// A new cluster has no release to go back to, and a later activation would have to wait for any node that is down.
+    /// Activates the newest version in a cluster that this process bootstrapped. A new cluster has no release to go back to, and
+    /// a later activation would have to wait for any node that is down.
     pub(crate) async fn activate_if_founder(&self) {
         if self.gate.is_founder.load(Ordering::Relaxed)
             && self.is_known()
@@ -132,7 +133,7 @@ impl Streams {
         self.gate.active.fetch_max(level, Ordering::Relaxed).max(level)
     }
 
-    /// Also counts nodes without streams, which are not members.
+    /// Whether a connected peer does not support `version`. Includes client-only nodes, which are not members.
     pub(crate) fn has_peer_below(&self, level: u32) -> bool {
         self.peers.as_ref().is_some_and(|peers| {
             let others = peers.transport().peers();
@@ -142,8 +143,8 @@ impl Streams {
         })
     }
 
-    /// The newest formats that every node of the cluster understands. Nodes say their level whenever they connect. One that was
-    /// not heard of since this one started counts as of the first.
+    /// Returns the newest version that every member supports. Nodes announce theirs when they connect; one that has not
+    /// connected since this node started counts as version 1.
     pub fn cluster_level(&self) -> u32 {
         let level = |node| self.level_of(node);
         self.meta.with_members(|members| lowest(members, level))

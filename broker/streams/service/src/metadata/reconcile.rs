@@ -1,4 +1,4 @@
-//! Putting right at start what a crash left between the names and the data.
+//! Reconciles data groups with the metadata after a crash or leader change, and registers streams with the frontends.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use crate::peers::{Answered, Question};
 use crate::replicas::lane::Lane;
 
 impl Streams {
-    /// Every name has its stream with its configuration, no stream is without a name, and consumers that were to be in
-    /// memory only are gone with the process that held them. A read-only store stays as it is. For a node that is alone.
+    /// Reconciles a standalone node at startup: creates or updates the data of every recorded stream, and removes orphaned
+    /// streams and memory-only consumers. A read-only store is left unchanged.
     pub(crate) async fn reconcile(&self) {
         let all: Vec<Arc<Placed>> = self.meta.with(|names| names.all().cloned().collect());
         for placed in &all {
@@ -31,9 +31,9 @@ impl Streams {
         }
     }
 
-    /// The same for one group that this node leads, in a cluster.
+    /// Reconciles one group that this node leads in a cluster.
     pub(crate) async fn reconcile_lane(&self, lane: &Lane) -> Result<(), Error> {
-        // A stream that is held has a name already: names that are read after this have it, or it was deleted.
+        // List the data first: a record precedes its data, so a listed stream with no record after the barrier was deleted.
         let held = streams_of(lane);
         self.barrier().await?;
         let of_lane = |placed: &&Arc<Placed>| placed.group == lane.number();
@@ -47,7 +47,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Nobody changes the stream through this node meanwhile, and what stands with its name is looked up anew.
+    /// Reconciles one stream. Takes its lock to exclude local changes, and then rereads its metadata record.
     async fn put_right(&self, lane: &Lane, placed: &Arc<Placed>) {
         let _turn = self.turns.of(&placed.account, &placed.config.name).await;
         let Some(placed) = self.meta.with(|names| names.get(placed.id)) else {
@@ -72,14 +72,14 @@ impl Streams {
         match held {
             Some(config) if config == placed.config => Ok(()),
             Some(_) => {
-                // The data may be ahead of this node's names, and older limits would remove what is to stay.
+                // The data may be ahead of the local metadata, and applying stale limits could remove messages that should stay.
                 self.barrier().await?;
                 match self.meta.with(|names| names.get(placed.id)) {
                     Some(now) => self.apply_newest_config(now).await,
                     None => Ok(()),
                 }
             }
-            // Memory streams are gone with the process that held them.
+            // Memory streams do not survive a restart.
             None if placed.config.storage == Storage::Memory && self.peers.is_none() => self
                 .change_names(&MetaCommand::Delete { id: placed.id })
                 .await
@@ -118,8 +118,8 @@ impl Streams {
         }
     }
 
-    /// Removes streams whose names say that they are elsewhere, and that did not leave: they were made anew after they had
-    /// left, by somebody who knew less.
+    /// Removes active copies of streams that the metadata assigns to another group. A node with stale metadata can recreate a
+    /// stream after it has moved away.
     async fn remove_strays(&self, lane: &Lane, held: &[StreamId]) {
         let is_elsewhere = |id: StreamId| {
             let placed = self.meta.with(|names| names.get(id));
@@ -131,7 +131,7 @@ impl Streams {
             here.map(|stream| (stream.id, stream.came_by)).collect()
         });
         strays.retain(|(id, _)| is_elsewhere(*id));
-        // What came here by a move may be here before this node's names say so.
+        // A stream that moved here can arrive before the local metadata reflects the move.
         if strays.is_empty() || self.barrier().await.is_err() {
             return;
         }
@@ -145,8 +145,8 @@ impl Streams {
         }
     }
 
-    /// Those of which most nodes say that they have no name. One node's names may be damaged: what it does not know is not
-    /// removed for that.
+    /// Returns `orphans` if a majority of nodes has no record of them, and otherwise nothing. Damaged metadata on one node must
+    /// not cause data to be deleted.
     async fn agreed_nameless(&self, nameless: Vec<StreamId>) -> Vec<StreamId> {
         let Some(peers) = self.peers.as_ref().filter(|_| !nameless.is_empty()) else {
             return nameless;
@@ -176,7 +176,8 @@ impl Streams {
         }
     }
 
-    /// Which of these streams have names, as far as this node knows all that was acknowledged.
+    /// Returns those of the streams that have a metadata record, after a read barrier and once the frontends have caught up with
+    /// them.
     pub(crate) async fn named(&self, ids: &[StreamId]) -> Answered<Vec<StreamId>> {
         if let Err(error) = self.barrier().await {
             return Answered::Refused(error);
@@ -185,7 +186,7 @@ impl Streams {
             .meta
             .with(|names| ids.iter().filter_map(|id| names.get(*id)).collect());
         for placed in &named {
-            // Of a group that is new as well.
+            // The stream's group may be new too.
             if self.registry.by_id(placed.id).is_none() {
                 self.await_group(placed.group).await;
                 self.follow_now(placed.id);
@@ -215,9 +216,9 @@ impl Streams {
         done(entrance.door.call(&command).await?)
     }
 
-    /// Creates a stream in its data group whose name was there before this call, unless it is there. Where this node leads the
-    /// group, that is done in this term or not at all: later it may have been there and have moved, and would take messages
-    /// beside the one that there is.
+    /// Creates an already recorded stream in its data group, unless it exists there. If this node leads the group, the command
+    /// is tied to the current term. In a later one the stream might have been created and moved away, and a second copy would
+    /// accept messages.
     pub(crate) async fn create_missing(&self, placed: &Placed) -> Result<(), Error> {
         let lane = self.lanes.get(placed.group);
         let holds = |lane: &Arc<Lane>| lane.machine.with(|view| view.stream(placed.id).is_some());
@@ -246,7 +247,7 @@ impl Streams {
         outcome.map_or(Err(Error::OutcomeUnknown), done)
     }
 
-    /// Gives the stream the configuration that stands with its name, in the group where it is by then.
+    /// Applies the recorded configuration to the stream's data, in whichever group holds it by then.
     pub(crate) async fn apply_config(&self, placed: &Placed) -> Result<(), Error> {
         let command = Command::UpdateStream {
             stream: placed.id,
@@ -260,7 +261,6 @@ impl Streams {
         }
     }
 
-    /// Makes all streams known to clients.
     pub(crate) fn register_all(&self) {
         let all: Vec<Arc<Placed>> = self.meta.with(|names| names.all().cloned().collect());
         for placed in all {
@@ -268,7 +268,7 @@ impl Streams {
         }
     }
 
-    /// Makes a stream known to clients.
+    /// Adds a stream to the registry, announces it to the frontends, and starts its consumers.
     pub(crate) fn register(&self, placed: &Placed) -> Option<StreamRef> {
         self.registry
             .by_id(placed.id)
@@ -302,14 +302,14 @@ impl Streams {
 }
 
 impl Streams {
-    /// This node has a replica of the stream.
+    /// Whether a local replica has the stream's data.
     fn has_data(&self, placed: &Placed) -> bool {
         let lane = self.lane_of(placed);
         lane.is_some_and(|lane| lane.machine.with(|view| view.stream(placed.id).is_some()))
     }
 }
 
-/// The group may have been led here before the stream's name was known: then its consumers were left out.
+/// Starts the consumers that the engine skipped if this node led the group before the stream was registered.
 pub(super) fn start_consumers(stream: &StreamRef) {
     let id = stream.id();
     stream.desk().run(move |engine| engine.stream_came(id));

@@ -35,11 +35,11 @@ const MAX_LISTED: usize = 100;
 #[derive(Debug, Default, Serialize)]
 pub struct Replication {
     pub under_replicated: u64,
-    /// The first of the under-replicated streams.
+    /// The first [`MAX_LISTED`] under-replicated streams.
     pub streams: Vec<UnderReplicated>,
     /// Topic partitions with one replica, which may be deliberate. They are not grown.
     pub single_replica_partitions: u64,
-    /// The first of those partitions.
+    /// The first [`MAX_LISTED`] single-replica partitions.
     pub partitions: Vec<UnderReplicated>,
     /// Groups in use, with three or more replicas, that may lose their quorum with one zone. 0 unless there are several zones.
     pub zone_dependent_groups: u64,
@@ -107,8 +107,8 @@ impl Streams {
         set_wanted(config, unchanged.map_or(count, |old| wanted(&old)));
     }
 
-    /// Raises a stream's replica count to the wanted one if there are enough nodes; the controller then moves it. The caller leads
-    /// the stream and holds its turn.
+    /// Raises a stream's replica count to the wanted one if there are enough nodes; the controller then moves it. The caller
+    /// leads the stream and holds its lock.
     #[crate::boxed]
     pub(super) async fn grow(&self, placed: &Placed) -> Result<(), Error> {
         let mut replicas = wanted(&placed.config);
@@ -150,7 +150,8 @@ impl Streams {
         self.apply_newest_config(grown).await
     }
 
-    /// Counts by the groups' records, and by the actual voters of local replicas, which differ until a move is complete.
+    /// Counts the groups that one zone's failure could leave without a quorum. Checks both the recorded members and the actual
+    /// voters of local replicas, which differ during a move.
     fn zone_dependent_groups(&self) -> u64 {
         if !self.meta.with_members(Members::has_several_zones) {
             return 0;

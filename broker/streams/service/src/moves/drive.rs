@@ -1,4 +1,4 @@
-//! Driving one move: copying while the stream is at work, then the rest while it rests.
+//! Coordinates one move: copies the stream while it is online, then freezes it and copies the remainder.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::proposer::{Answer, Door};
 use crate::replicas::lane::Lane;
 use crate::{Streams, from_storage};
 
-/// Bytes of commands that are handed over together, and how many such pieces at once.
+/// Size of one submission to the target group, and the number of them in flight.
 const PIECE_BYTES: usize = 60 << 10;
 const PIECES: usize = 4;
 
@@ -25,34 +25,33 @@ const PIECES: usize = 4;
 const QUICK_ROUND: Duration = Duration::from_millis(100);
 const ROUNDS: usize = 16;
 
-/// How long a stream rests at most before its move is given up.
+/// Maximum time that a stream stays frozen before its move is aborted.
 const REST: Duration = Duration::from_secs(3);
 
-/// How long the other group may make no progress before the move is given up, while the stream is at work.
+/// Time without progress in the target group after which the move is aborted.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long consumers have to say what they know before the stream rests, and time between two looks.
+/// Time that consumers get to commit their progress before the freeze, and the interval between checks.
 const LAST_WORDS: Duration = Duration::from_millis(250);
 const WORDS_LOOK: Duration = Duration::from_millis(2);
 
-/// A move, as whoever leads the group that the stream leaves sees it.
+/// The state of one move, on the source group's leader.
 struct Drive {
     streams: Arc<Streams>,
     lane: Arc<Lane>,
     leaving: Leaving,
     to: u32,
-    /// Message ids that the other group has already.
+    /// Marks the message IDs that the target already has.
     ids: IdMark,
-    /// How many messages had been removed inside the stream when the other group knew of all of them; `None`: it may not.
+    /// The source's count of interior deletions when the target last had all of them. `None` if it may lack any.
     removals: Option<u64>,
-    /// Since when the stream rests.
     rests: Option<Instant>,
-    /// When the other group took something last.
+    /// Time at which the target last accepted data.
     progress: Instant,
 }
 
 impl Streams {
-    /// Drives a move until it has ended.
+    /// Coordinates a move until it completes or is aborted.
     pub(super) async fn drive(self: Arc<Self>, lane: Arc<Lane>, stream: StreamId, (number, to): (u64, u32)) {
         let mut drive = Drive {
             streams: self,
@@ -81,18 +80,18 @@ impl Streams {
                 return;
             }
             if drive.lane.kept == Kept::Memory {
-                // The other group may have begun anew: it says which messages it lacks, and nothing of ids.
+                // A memory group may have restarted empty. It reports which messages it lacks, but not which IDs.
                 drive.ids = IdMark::default();
             }
             tokio::time::sleep(AGAIN).await;
         }
-        // Somebody else ended it, or the stream is gone.
+        // Another node ended the move, or the stream was deleted.
         drive.lane.desk.run(move |engine| engine.stay(stream));
     }
 }
 
 impl Drive {
-    /// The names still say that the stream moves.
+    /// Whether the metadata still lists this move as in progress.
     fn is_wanted(&self) -> bool {
         let placed = self.streams.meta.with(|names| names.get(self.leaving.stream));
         let current = placed.and_then(|placed| placed.moves.current());
@@ -104,14 +103,14 @@ impl Drive {
         rests_too_long || self.progress.elapsed() >= PATIENCE || *error == Error::BadRequest
     }
 
-    /// The stream stays where it is. False: that could not be said.
+    /// Aborts the move, leaving the stream in the source group. Returns false if that could not be recorded.
     async fn give_up(&self, error: &Error) -> bool {
         let Leaving { stream, number } = self.leaving;
         let ended = self.end(false).await;
         if ended.is_ok() {
             tracing::warn!(stream = stream.0, number, to = self.to, %error, "stream move aborted: placement is unchanged");
             self.lane.desk.run(move |engine| engine.stay(stream));
-            // If that does not work, it is found by whoever looks after the group.
+            // If this fails, the group's move manager unfreezes the stream.
             let _ = self.tell(&self.lane.door, &self.leaving.step(Step::Thaw)).await;
         }
         ended.is_ok()
@@ -151,7 +150,7 @@ impl Drive {
         Ok(())
     }
 
-    /// The way into the group that the stream moves to.
+    /// Returns the target group's proposal queue.
     fn door(&self) -> Result<Arc<Door>, Error> {
         let entrance = self.streams.lanes.entrance(self.to).ok_or(Error::NotAvailable)?;
         Ok(Arc::clone(&entrance.door))
@@ -165,13 +164,13 @@ impl Drive {
         self.lane.machine.with(|view| look(view, self.leaving))
     }
 
-    /// Copies what is there while the stream is at work, until little is left.
+    /// Copies the stream in rounds while it is online, until little remains.
     async fn copy_at_work(&mut self, door: &Door) -> Result<(), Error> {
         for round in 0..ROUNDS {
             let removals = self.removals_inside();
             let next = self.arrive(door).await?.unwrap_or_default();
             if round == 0 && next <= self.first_seq() {
-                // What is gone already does not arrive.
+                // Messages that are already deleted are never copied.
                 self.removals = removals;
             }
             let last_seq =
@@ -188,7 +187,7 @@ impl Drive {
         self.copy_gone(door).await
     }
 
-    /// From here on nothing changes the stream. What its consumers know is said before.
+    /// Lets consumers commit their progress, then freezes the stream.
     async fn rest(&mut self) -> Result<(), Error> {
         let stream = self.leaving.stream;
         self.lane.desk.run(move |engine| engine.leave(stream));
@@ -197,7 +196,7 @@ impl Drive {
                 tokio::time::sleep(WORDS_LOOK).await;
             }
         };
-        // What they did not say they say to the other group: messages may come again.
+        // After a timeout, uncommitted progress is lost, so the target may redeliver messages.
         let _ = tokio::time::timeout(LAST_WORDS, last_words).await;
         self.rests = Some(Instant::now());
         self.tell(&self.lane.door, &self.leaving.step(Step::Freeze)).await
@@ -207,13 +206,13 @@ impl Drive {
         let stream = self.leaving.stream;
         let (tell, told) = oneshot::channel();
         self.lane.desk.run(move |engine| {
-            // Who asked may be gone.
+            // The caller may have stopped waiting.
             let _ = tell.send(engine.has_said_all(stream));
         });
         told.await.unwrap_or(true)
     }
 
-    /// Copies all that is left of the stream, which rests.
+    /// Copies the remainder of the frozen stream, and has the target verify its copy.
     async fn finish(&mut self, door: &Door) -> Result<(), Error> {
         let frozen = Some(Passage::Frozen(self.leaving.number));
         if self.look(|view, leaving| view.stream(leaving.stream).map(|stream| stream.passage)) != frozen {
@@ -250,7 +249,8 @@ impl Drive {
         self.tell(door, &settle).await
     }
 
-    /// The other group expects the stream. Returns the next sequence that it lacks; `None`: it has all.
+    /// Creates the stream in the target group if necessary. Returns the next sequence that it lacks, or `None` if its copy is
+    /// complete.
     async fn arrive(&mut self, door: &Door) -> Result<Option<u64>, Error> {
         let arrival = self
             .look(|view, leaving| view.arrival(leaving))
@@ -264,7 +264,7 @@ impl Drive {
         }
     }
 
-    /// Copies messages up to `last_seq`, as far as there are some.
+    /// Copies the messages from `next` through at least `last_seq`, or until there are no more.
     async fn copy_messages(&mut self, door: &Door, mut next: u64, last_seq: u64) -> Result<(), Error> {
         while next <= last_seq {
             let mut answers = Vec::new();
@@ -328,7 +328,7 @@ impl Drive {
         self.look(|view, leaving| view.stream(leaving.stream).map_or(0, |stream| stream.first_seq))
     }
 
-    /// Gives commands, many at once, until all of each is done.
+    /// Proposes commands in pipelined batches, repeating any that complete only partly.
     async fn give(&mut self, door: &Door, commands: Vec<Command>) -> Result<(), Error> {
         let mut all = commands.into_iter().peekable();
         while all.peek().is_some() {
@@ -357,7 +357,7 @@ impl Drive {
         Ok(())
     }
 
-    /// Gives a command until all of it is done.
+    /// Repeats a command until it completes.
     async fn tell(&self, door: &Door, command: &Command) -> Result<(), Error> {
         loop {
             match door.call(command).await? {
@@ -377,7 +377,7 @@ async fn outcomes(answer: oneshot::Receiver<Answer>) -> Result<Vec<Outcome>, Err
     answer.await.map_err(|_| Error::OutcomeUnknown)?
 }
 
-/// All commands took effect.
+/// Waits for a submission, and fails if any of its commands was refused.
 async fn taken(answer: oneshot::Receiver<Answer>) -> Result<(), Error> {
     for outcome in outcomes(answer).await? {
         if let Outcome::Refused(error) = outcome {

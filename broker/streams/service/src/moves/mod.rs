@@ -1,9 +1,9 @@
-//! Streams that move between groups.
+//! Stream moves between groups.
 //!
-//! That a stream moves, and whether a move has succeeded, stands in the group of names, and nowhere else: what is said there first
-//! counts. Who leads the group that a stream leaves drives its move ([`drive`]), and begins anew where another one left
-//! off. A group gives a stream up, takes it over or takes it back only by what stands with the name, so that two never both
-//! have it. Each move has a number, and what was meant for another one has no effect.
+//! Only the metadata group records that a move is in progress and whether it succeeded, and the first recorded outcome wins. The
+//! source group's leader coordinates the move ([`coordinator`]); a new leader restarts it. A group releases, acquires or
+//! reclaims a stream only as the metadata record dictates, so two groups never both own it. Steps carry the move's number, and
+//! those of another move have no effect.
 
 mod drive;
 
@@ -24,21 +24,21 @@ use crate::metadata::cluster::LEADER_PATIENCE;
 use crate::proposer::{Answer, Door};
 use crate::replicas::lane::Lane;
 
-/// Time between two looks at streams on their way, where nobody says that something changed.
+/// Interval between checks of moving streams when no change is signalled.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Time before a step is tried again that did not work.
+/// Delay before retrying a failed step.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// How long a group still knows that a stream has left it: nodes that have not heard of it yet are told so, instead of that there
-/// is no such stream.
+/// Time for which the source keeps a moved stream's frozen copy. Nodes with stale metadata then get "moving" instead of "not
+/// found".
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// A stream of a group that is on its way.
+/// A stream that is entering or leaving a group, with its move state there.
 type OnItsWay = (StreamId, Passage);
 
 impl Streams {
-    /// In a cluster, whoever leads a group looks after the streams that leave it or come to it.
+    /// In a cluster, spawns the leader's task that manages moves into and out of the group.
     pub(crate) fn keep_moving(self: &Arc<Self>, lane: &Arc<Lane>) -> Option<JoinHandle<()>> {
         self.peers.as_ref()?;
         let (streams, lane) = (Arc::downgrade(self), Arc::clone(lane));
@@ -60,9 +60,9 @@ impl Streams {
         }))
     }
 
-    /// Takes the streams on their way a step further. False: something did not work.
+    /// Advances each of the group's moves by one step. Returns false if a step failed.
     async fn look_after_moves(self: &Arc<Self>, lane: &Arc<Lane>, drives: &mut Drives) -> bool {
-        // What is seen here was said before what stands with the names is looked up.
+        // Read the group's state before the metadata, so that the metadata is at least as new.
         let on_their_way = on_their_way(lane);
         let leaves = |placed: &&Arc<Placed>| placed.group == lane.number();
         let leaving = || -> Vec<Arc<Placed>> {
@@ -97,16 +97,16 @@ impl Streams {
         is_done
     }
 
-    /// Gives a command to the group that has the stream, wherever it moves meanwhile.
+    /// Proposes a command to the stream's group, following the stream if it moves meanwhile.
     ///
     /// # Errors
-    /// [`Error::NotAvailable`]: it moves for too long, and nothing took effect.
+    /// [`Error::NotAvailable`]: the move took too long, and the command had no effect.
     #[crate::boxed]
     pub(crate) async fn command(&self, stream: StreamId, command: &Command) -> Result<Outcome, Error> {
         self.submit(stream, |door| door.submit([command])).await
     }
 
-    /// The same, for one command of any kind.
+    /// Like [`command`](Self::command), with a closure that submits the single command.
     pub(crate) async fn submit(
         &self,
         stream: StreamId,
@@ -120,7 +120,7 @@ impl Streams {
             match Door::outcome(submit(&entrance.door)).await? {
                 Outcome::Refused(Error::Moving) if Instant::now() < until => self.await_move().await,
                 Outcome::Refused(Error::Moving) => return Err(Error::NotAvailable),
-                // It may have left since it was looked up.
+                // The stream may have moved since it was looked up.
                 Outcome::Refused(Error::StreamNotFound) if self.peers.is_some() && Instant::now() < until => {
                     self.barrier().await?;
                     let now = self.meta.with(|names| names.get(stream));
@@ -133,7 +133,7 @@ impl Streams {
         }
     }
 
-    /// Waits until some move has begun or ended, a moment at most.
+    /// Waits until a move starts or ends, for at most [`RETRY_DELAY`].
     pub(crate) async fn await_move(&self) {
         tokio::select! {
             () = self.moves_changed.notified() => {}
@@ -141,11 +141,11 @@ impl Streams {
         }
     }
 
-    /// What was acknowledged before this call, by whatever node, can be read from this node's replica of the stream after it,
-    /// also while the stream moves.
+    /// Takes a read barrier for a stream, even during a move. The returned replica has everything that any node acknowledged
+    /// before the call.
     ///
     /// # Errors
-    /// [`Error::NotAvailable`]: no majority of replicas can be reached, or this node has none where the stream is now.
+    /// [`Error::NotAvailable`]: the group has no quorum, or the stream is now in a group without a local replica.
     pub(crate) async fn caught_up(
         &self,
         account: &str,
@@ -159,7 +159,7 @@ impl Streams {
             match lane.machine.with(passage) {
                 Some(Passage::Here) => return Ok((placed, lane)),
                 Some(Passage::Frozen(_)) => {
-                    // Nothing is acknowledged elsewhere before the names say that it is there.
+                    // The frozen copy is current until the metadata names the target, which acknowledges nothing before that.
                     self.barrier().await?;
                     let now = self.meta.with(|names| names.get(placed.id));
                     if now.is_some_and(|now| now.group == placed.group) {
@@ -225,7 +225,8 @@ fn on_their_way(lane: &Lane) -> Vec<OnItsWay> {
     lane.machine.with(all)
 }
 
-/// What becomes of a stream in a group, by what stands with its name. `None`: nothing, or whoever drives the move sees to it.
+/// Returns the step that a stream's metadata record requires of `group`. `None` means that there is nothing to do, or that it is
+/// up to the move's coordinator.
 fn fate(passage: Passage, placed: &Placed, group: u32) -> Option<(u64, Step)> {
     let current = placed.moves.current();
     let is_current = |number: u64| current.is_some_and(|(current, _)| current == number);
@@ -245,12 +246,12 @@ fn fate(passage: Passage, placed: &Placed, group: u32) -> Option<(u64, Step)> {
     }
 }
 
-/// Moves that are driven from here.
+/// The moves that this node coordinates for one group.
 #[derive(Default)]
 struct Drives {
     tasks: JoinSet<(StreamId, u64)>,
     all: BTreeSet<(StreamId, u64)>,
-    /// Streams that have left, and since when that is known.
+    /// Streams that have moved away, with the time at which that was first seen.
     left: HashMap<OnItsWay, Instant>,
 }
 
@@ -268,16 +269,16 @@ impl Drives {
         }
     }
 
-    /// The stream has left long enough ago.
+    /// Whether a moved stream's source copy has been kept for [`SOURCE_RETENTION`]. The first call starts that period.
     fn has_said_farewell(&mut self, left: OnItsWay) -> bool {
         self.left.entry(left).or_insert_with(Instant::now).elapsed() >= FAREWELL
     }
 
-    /// Returns when one has ended.
+    /// Waits until a coordinator task exits.
     async fn one_ended(&mut self) {
         match self.tasks.join_next().await {
             Some(Ok(which)) => drop(self.all.remove(&which)),
-            // It panicked, and is begun anew.
+            // A task panicked. Forget all moves, so that the next pass restarts it.
             Some(Err(_)) => self.all.clear(),
             None => std::future::pending().await,
         }
@@ -316,7 +317,7 @@ mod tests {
             (Passage::Frozen(3), &stayed, 20, Some((3, Step::Thaw))),
             (Passage::Arrived(3), &stayed, 21, Some((3, Step::Forget))),
             (Passage::Arriving(3), &stayed, 21, Some((3, Step::Forget))),
-            // What is left of the move before.
+            // Leftovers of earlier moves.
             (Passage::Frozen(2), &goes, 22, Some((2, Step::Forget))),
             (Passage::Arriving(1), &goes, 21, Some((1, Step::Forget))),
         ] {

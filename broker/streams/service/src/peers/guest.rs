@@ -1,4 +1,5 @@
-//! A node of a cluster that has no streams itself: it knows what those of the others capture, and which node to turn to.
+//! A client-only node: a cluster node without stream storage. It tracks the subjects that other nodes' streams capture, and the
+//! peer to forward requests to.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -20,49 +21,48 @@ use super::{Led, ask, calls, serve};
 use crate::command::StreamId;
 use crate::{Error, ROUTE_LEASE};
 
-/// Streams of one answer.
+/// Streams per page of a listing.
 pub(super) const PAGE: u64 = 1024;
 
-/// How long an answer may take.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// Time between two looks at whether something changed, and before it is known whether there are streams.
+/// Interval between polls for changes. The next constant applies while no host is known.
 const LOOK: Duration = Duration::from_secs(1);
 const FIRST_LOOKS: Duration = Duration::from_millis(50);
 
 /// After this time, a majority of nodes without streams is enough to conclude that the cluster has none.
 const ABSENT_PEER_GRACE: Duration = Duration::from_secs(5);
 
-/// What a stream of another node captures.
+/// The subjects that a stream on another node captures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Captured {
     pub stream: StreamId,
     pub account: Box<str>,
-    /// None: the stream is gone.
+    /// Empty if the stream was deleted.
     pub subjects: Vec<Box<str>>,
 }
 
-/// A part of all that is captured, in the order of the streams' numbers.
+/// One page of the captured subjects, ordered by stream ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Captures {
-    /// Grows with each change of names; the same number: nothing changed.
+    /// The catalog's version, which increases with each change.
     pub(crate) version: u64,
     pub(crate) streams: Vec<Captured>,
 }
 
-/// Told what streams capture, whenever that has changed.
+/// Callback for each change in a stream's captured subjects.
 pub type CapturesChanged = Box<dyn Fn(&Captured) + Send + Sync>;
 
-/// This node, as one that has no streams.
+/// The stream-related state of a node that stores no streams.
 pub struct Guest {
     transport: Arc<Transport>,
     changed: CapturesChanged,
-    /// The node that is turned to; 0: none is known.
+    /// The peer that requests are forwarded to; 0 if none is known.
     host: AtomicU64,
     found: Notify,
-    /// Told when a node comes or goes.
+    /// Notified when a peer connects or disconnects.
     moved: Notify,
-    /// One look at a time.
+    /// The lock also serializes refreshes.
     known: Mutex<Known>,
     storage: ArcSwap<Storage>,
     configured_peers: usize,
@@ -70,7 +70,7 @@ pub struct Guest {
     call: OnceLock<(u8, calls::Handler)>,
 }
 
-/// Which accounts have streams on other nodes.
+/// This node's knowledge of which accounts have streams on other nodes.
 enum Storage {
     Unknown,
     /// No node has streams.
@@ -103,8 +103,8 @@ impl Guest {
         })
     }
 
-    /// Follows what the streams of other nodes capture, for as long as somebody has this. Returns when there is a node that has
-    /// streams.
+    /// Starts tracking the subjects that other nodes' streams capture, until `self` is dropped. Returns once a node with streams
+    /// is found.
     pub async fn follow(self: &Arc<Self>) {
         let desk = Desk(Arc::downgrade(self));
         self.transport.serve(Service::Ask, Arc::new(desk));
@@ -112,7 +112,7 @@ impl Guest {
         self.found.notified().await;
     }
 
-    /// A node that has streams, the same one for as long as it is there. `None`: there is none, as far as is known.
+    /// The connected peer with streams that requests go to. It stays the same while it is reachable.
     pub fn host(&self) -> Option<NodeId> {
         let host = self.host.load(Ordering::Relaxed);
         (host != 0 && self.transport.is_connected(host, Service::Ask)).then_some(host)
@@ -153,7 +153,7 @@ impl Guest {
         self.storage.store(Arc::new(Storage::Listed { accounts, at }));
     }
 
-    /// Takes over what has changed, from the node that is turned to.
+    /// Refreshes the captured subjects from the host.
     async fn look(&self) -> Option<()> {
         let mut known = self.known.lock().await;
         let host = match self.host() {
@@ -164,7 +164,7 @@ impl Guest {
         let now = match self.list(host, known.version).await {
             Some(now) => now,
             None => {
-                // It hangs, or its streams are turned off.
+                // The host is unresponsive, or its streams are disabled.
                 let other = self.turn_from(Some(host)).await?;
                 self.list(other, known.version).await?
             }
@@ -176,8 +176,8 @@ impl Guest {
         Some(())
     }
 
-    /// Turns to another node: the first that says that it has streams. While nobody leads the names of streams, it can not yet say
-    /// which there are, and has requests wait until it can.
+    /// Selects a host other than `host`: the first peer that reports having streams. While the metadata group has no leader,
+    /// that peer cannot list them yet, and holds requests until it can.
     async fn turn_from(&self, host: Option<NodeId>) -> Option<NodeId> {
         let others = self.transport.peers().into_iter().map(|peer| peer.id);
         let mut asked: FuturesUnordered<_> = others
@@ -201,7 +201,7 @@ impl Guest {
                     return Some(node);
                 }
                 Answered::Refused(Error::StreamNotFound) => without_streams += 1,
-                // The answer of such a node before format 5.
+                // Before format 5, a node without streams responded like this.
                 Answered::NotLeader
                     if self.transport.level(node) < 5 && self.transport.is_connected(node, Service::Ask) =>
                 {
@@ -220,7 +220,8 @@ impl Guest {
         None
     }
 
-    /// All that is captured, as a node says; `None`: it does not. Nothing is listed where the version is the known one.
+    /// Lists all captured subjects from `node`; `None` if it does not respond. The list is empty if its catalog is still at
+    /// `version`.
     async fn list(&self, node: NodeId, version: u64) -> Option<Known> {
         let mut listed = Known::default();
         let mut after = StreamId(0);
@@ -272,7 +273,8 @@ impl Guest {
         });
     }
 
-    /// Another node answers a client that created, changed or deleted these: the next request may come here.
+    /// Refreshes streams that `node` has just created, updated or deleted. It waits for this before responding to its client,
+    /// whose next request may come to this node.
     async fn look_at(&self, node: NodeId, streams: &[StreamId]) -> Option<()> {
         let mut known = self.known.lock().await;
         for id in streams {
@@ -302,12 +304,12 @@ async fn follow(guest: Weak<Guest>) {
     while let Some(now) = guest.upgrade() {
         now.look().await;
         let pause = if now.host().is_some() { LOOK } else { FIRST_LOOKS };
-        // Who turns to a node that has just gone is told that nobody is there.
+        // Wake early if a peer disconnects, since requests sent to a lost host fail with no responders.
         let _ = timeout(pause, now.moved.notified()).await;
     }
 }
 
-/// Takes the questions of nodes that have streams.
+/// Handles requests from nodes that have streams.
 struct Desk(Weak<Guest>);
 
 impl Desk {

@@ -1,5 +1,4 @@
-//! What nodes ask of each other's streams: proposals for groups that another node leads, changes of names, what streams
-//! hold, and what a front wants of itself elsewhere.
+//! RPCs between the stream services of different nodes: forwarded proposals, metadata changes, stream info and frontend calls.
 
 pub(crate) mod calls;
 mod codec;
@@ -21,34 +20,34 @@ pub use self::guest::{Captured, CapturesChanged, Guest};
 pub(crate) use self::serve::Desk;
 use crate::meta::MetaMachine;
 
-/// How long an answer may take. What was asked may still take effect after that.
+/// Timeout for a peer's response. The request may still take effect afterwards.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long it may take to say who leads a group.
+/// Timeout for a leader lookup.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time between two rounds of asking who leads.
+/// Delay between two rounds of leader lookups.
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
 
-/// A group as whoever leads it says.
+/// A group's Raft membership, as reported by its leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Led {
     pub(crate) group: u32,
-    /// 0: a node of an older version does not say it.
+    /// 0 if the leader runs an older version that does not report it.
     pub(crate) term: u64,
     pub(crate) voters: BTreeSet<u64>,
     pub(crate) learners: BTreeSet<u64>,
-    /// Nothing of that is changing.
+    /// The membership is committed, and no change is in progress.
     pub(crate) is_settled: bool,
 }
 
-/// The other nodes, as the streams of this one see them.
+/// The stream service's client for requests to other nodes.
 pub(crate) struct Peers {
     transport: Arc<Transport>,
     /// The cluster's name.
     cluster: Box<str>,
     meta: Arc<MetaMachine>,
-    /// Who leads groups of which this node has no replica, as far as somebody said, and in which term; 0: that was not said.
+    /// Last known leader and term of the groups without a local replica. A term of 0 is unknown.
     leaders: Mutex<HashMap<u32, (NodeId, u64)>>,
 }
 
@@ -74,12 +73,12 @@ impl Peers {
         &self.transport
     }
 
-    /// Requests can be sent to the node.
+    /// Whether requests can be sent to the node.
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         self.transport.is_connected(node, Service::Ask)
     }
 
-    /// Asks a node. Questions to one node arrive in the order of the calls.
+    /// Sends a request to a node. Requests to the same node arrive in call order.
     pub(crate) fn ask<T: Body>(
         &self,
         node: NodeId,
@@ -88,7 +87,7 @@ impl Peers {
         self.ask_within(node, question, ANSWER_TIMEOUT)
     }
 
-    /// The same, with a time of its own for the answer.
+    /// Like [`request`](Self::request), with a custom timeout.
     pub(crate) fn ask_within<T: Body>(
         &self,
         node: NodeId,
@@ -98,25 +97,25 @@ impl Peers {
         ask(&self.transport, node, question, timeout)
     }
 
-    /// Who leads a group of which this node has no replica, as far as is known.
+    /// The known and connected leader of a group without a local replica.
     pub(crate) fn leader_of(&self, group: u32) -> Option<NodeId> {
         let known = self.leaders().get(&group).map(|(node, _)| *node);
         let alone = || {
             let group = self.meta.with_members(|members| members.group(group).cloned())?;
-            // A replica that is alone leads, and one that never was anything else.
+            // A group that has only ever had one member is led by that member.
             let is_alone = group.members.len() == 1 && group.members == group.founders;
             group.members.first().copied().filter(|_| is_alone)
         };
         known.or_else(alone).filter(|node| self.is_connected(*node))
     }
 
-    /// The term in which a node said that it leads such a group.
+    /// The term in which `node` reported that it leads the group.
     pub(crate) fn term_of(&self, group: u32, node: NodeId) -> Option<u64> {
         let (leader, term) = *self.leaders().get(&group)?;
         (leader == node && term > 0).then_some(term)
     }
 
-    /// Returns when it is known who leads the group.
+    /// Polls other nodes until the group's leader is known.
     pub(crate) async fn find_leader(&self, group: u32) {
         loop {
             if self.leader_of(group).is_some() {
@@ -132,12 +131,12 @@ impl Peers {
         }
     }
 
-    /// The node says that it leads the group.
+    /// Records a node's report that it leads the group.
     pub(crate) fn note_leader(&self, group: u32, node: NodeId, term: u64) {
         self.leaders().insert(group, (node, term));
     }
 
-    /// The node does not lead the group any more, or can not be reached.
+    /// Forgets a leader that has lost leadership or is unreachable.
     pub(crate) fn forget_leader(&self, group: u32, node: NodeId) {
         let mut leaders = self.leaders();
         if leaders.get(&group).is_some_and(|(leader, _)| *leader == node) {
@@ -145,7 +144,7 @@ impl Peers {
         }
     }
 
-    /// The nodes that are asked who leads a group: its members first. While it moves, it is others that know.
+    /// The nodes to query for a group's leader, members first. While the group's replicas move, other nodes may know it.
     fn may_know(&self, group: u32) -> Vec<NodeId> {
         self.meta.with_members(|all| {
             let is_member = |id: &NodeId| all.group(group).is_some_and(|group| group.members.contains(id));
@@ -163,7 +162,7 @@ impl Peers {
     }
 }
 
-/// Asks a node. The question is on its way when this returns.
+/// Sends a request to a node. It is queued before this returns, without polling the future.
 fn ask<T: Body>(
     transport: &Transport,
     node: NodeId,

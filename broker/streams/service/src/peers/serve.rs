@@ -1,4 +1,4 @@
-//! Answering other nodes.
+//! Handles requests from other nodes.
 
 use std::sync::Weak;
 
@@ -16,7 +16,7 @@ use crate::meta::{Changed, MetaCommand};
 use crate::proposer::Leader;
 use crate::types::StreamInfo;
 
-/// Takes the questions of other nodes.
+/// The transport handler for peer requests.
 pub(crate) struct Desk(Weak<Streams>);
 
 impl Desk {
@@ -98,7 +98,7 @@ impl Handler for Desk {
     }
 }
 
-/// Hands commands over before it returns: those of one node are proposed in the order in which they came.
+/// Submits forwarded commands before returning, so that those of one node are proposed in arrival order.
 fn propose(
     streams: &Streams,
     (group, term): (u32, u64),
@@ -112,11 +112,11 @@ fn propose(
     };
     let mut taken = Taken::whole(commands, ends);
     if !taken.is_valid() {
-        // A newer node knows commands that this one can not apply.
+        // A newer node may send commands that this one cannot apply.
         return send::<Vec<Outcome>>(answer, &Answered::Refused(Error::NotAvailable));
     }
     if published {
-        // What streams hold is known here, and not where the clients are.
+        // Usage limits are checked here, since the forwarding node does not know the streams' usage.
         taken.refuse(|stream, bytes| streams.is_over(stream, bytes));
     }
     let Taken {
@@ -135,11 +135,11 @@ fn propose(
     });
 }
 
-/// Commands, without those that are refused before they are proposed.
+/// Forwarded commands, separated from those that are refused before proposing.
 struct Taken {
     commands: Vec<u8>,
     ends: Vec<u32>,
-    /// Their places among all, in order.
+    /// Original index and error of each refused command, in order.
     refused: Vec<(usize, Error)>,
 }
 
@@ -160,7 +160,7 @@ impl Taken {
         })
     }
 
-    /// Refuses publishes to streams for which `why` has a reason.
+    /// Refuses the publishes for which `check` returns an error.
     fn refuse(&mut self, why: impl Fn(StreamId, usize) -> Option<Error>) {
         let mut start = 0;
         let mut last: Option<(StreamId, Option<Error>)> = None;
@@ -170,7 +170,7 @@ impl Taken {
             let Some(stream) = command::published_to(command) else {
                 continue;
             };
-            // One verdict for a whole group, which its members then repeat.
+            // Check a group's total size once; its members then reuse the result.
             if let Some((_, group)) = command::Group::of(command) {
                 let bytes = self
                     .ends
@@ -196,7 +196,7 @@ impl Taken {
     }
 }
 
-/// The outcomes of all commands, in their order.
+/// Merges the refusals into the outcomes, at their original indexes.
 fn with_refused(outcomes: Vec<Outcome>, refused: Vec<(usize, Error)>) -> Vec<Outcome> {
     let mut all = outcomes;
     for (place, error) in refused {

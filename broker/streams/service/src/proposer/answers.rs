@@ -1,4 +1,4 @@
-//! Telling those who wait what became of their commands.
+//! Reports the outcomes of commands to their waiters.
 
 use std::sync::Arc;
 
@@ -8,17 +8,17 @@ use crate::command::Outcome;
 use crate::error::Error;
 use crate::outlet::{FrontId, Outlet, Published, Stored};
 
-/// Answers to publishers, collected as long as they are of one front and account.
+/// Batches the outcomes for publishers while they belong to the same frontend and account.
 pub(super) struct Answers<'a> {
     outlet: &'a dyn Outlet,
     whose: Option<(FrontId, Arc<str>)>,
     told: Vec<Told>,
 }
 
-/// What became of some publishes.
+/// A set of publishers with their outcomes.
 struct Told {
     publishers: Publishers,
-    /// Of each of them, or why there is none.
+    /// One outcome per publish, or the error for all of them.
     outcomes: Result<Vec<Outcome>, Error>,
 }
 
@@ -39,7 +39,7 @@ impl<'a> Answers<'a> {
         self.tell(waiters, Err(error.clone()));
     }
 
-    /// Whether these took effect is not known. A caller sees that by being let go.
+    /// Reports that the outcome is unknown. A caller sees this as a dropped response channel.
     pub(super) fn let_go(&mut self, waiters: Waiters) {
         if let Waiters::Publishers(_) = waiters {
             self.refuse(waiters, &Error::OutcomeUnknown);
@@ -48,7 +48,7 @@ impl<'a> Answers<'a> {
 
     fn tell(&mut self, waiters: Waiters, outcomes: Result<Vec<Outcome>, Error>) {
         match waiters {
-            // A caller that has gone away wants no answer.
+            // The caller may have stopped waiting.
             Waiters::Caller { tell, .. } => drop(tell.send(outcomes)),
             Waiters::Publishers(publishers) => {
                 if let (Err(error), Some(pipeline)) = (&outcomes, publishers.pipeline()) {

@@ -1,9 +1,9 @@
-//! Publishes that are kept aside: their stream moves to another group, or they went to a node that did not lead.
+//! Buffers publishes whose stream is moving to another group, or that were sent to a node that was not the leader.
 //!
-//! A group that a stream leaves refuses what is published to it, and that has no effect there. It is not refused to the client:
-//! it waits here, with all that comes behind it, and goes in by the door of the other group when the stream is there. What
-//! went to a node that did not lead waits for the next leader in the same way. So what a connection publishes stays in its
-//! order; should something have its turn that was sent behind it, it is refused.
+//! The source group of a move refuses publishes without any effect. The client does not see that refusal: the publish waits here
+//! with all later ones, and is submitted to the target group after the move. Publishes sent to a non-leader wait for the next
+//! leader in the same way. This preserves each connection's order. If a later publish has already been accepted, the earlier one
+//! is refused instead.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -15,34 +15,35 @@ use super::chunk::Chunk;
 use crate::command::StreamId;
 use crate::handle::StreamRef;
 
-/// How long publishes wait for a move to end, before they are refused.
+/// Time that publishes wait for a move to end before they are refused.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Time before publishes are proposed again that were refused because of a move of which nothing is known here.
+/// Delay before retrying publishes that were refused for a move that this node does not know about.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Publishes that are refused again within this time wait since they were refused first.
+/// Publishes that are refused again within this time of a retry keep their original timeout.
 const TRIED: Duration = Duration::from_millis(500);
 
-/// What is kept aside, by streams.
+/// The buffered publishes, by stream.
 #[derive(Default)]
 pub(super) struct Aside {
     streams: HashMap<StreamId, Kept, FixedState>,
-    /// Those that were tried again just now, and since when they wait.
+    /// Streams whose publishes were just retried, with the time that they were first buffered.
     tried: HashMap<StreamId, Tried, FixedState>,
 }
 
-/// What is kept aside of one stream.
+/// The buffered publishes of one stream.
 struct Kept {
     stream: StreamRef,
-    /// What was proposed, and had no effect.
+    /// Chunks that were proposed and refused without effect.
     refused: VecDeque<Chunk>,
-    /// What came behind it.
+    /// Chunks that were submitted after them.
     later: VecDeque<Chunk>,
-    /// Flights that were begun before this: they may have something of the stream.
+    /// Number of proposals started before buffering began. They may contain publishes to the stream, so they must complete
+    /// first.
     flights: u64,
     since: Instant,
-    /// Nothing is tried before this.
+    /// Earliest time of a retry.
     not_before: Instant,
 }
 
@@ -52,13 +53,13 @@ struct Tried {
     at: Instant,
 }
 
-/// What becomes of a stream's publishes that were kept aside.
+/// The action to take for a stream's buffered publishes.
 pub(super) enum Turn {
-    /// They go in by the door of the group that has the stream now.
+    /// Submit them to the group that now holds the stream.
     Elsewhere(StreamRef, VecDeque<Chunk>),
-    /// They are proposed here again.
+    /// Propose them to this group again.
     Here(VecDeque<Chunk>),
-    /// They waited for too long.
+    /// Refuse them, after the timeout or at shutdown.
     Over(VecDeque<Chunk>),
 }
 
@@ -79,12 +80,12 @@ impl Aside {
         chunks.map(Chunk::bytes).sum()
     }
 
-    /// Keeps what was refused. `flights`: how many were begun up to now.
+    /// Buffers a refused chunk. `proposals_started` counts all proposals so far.
     pub(super) fn keep_refused(&mut self, stream: &StreamRef, chunk: Chunk, flights: u64) {
         self.of(stream, flights).refused.push_back(chunk);
     }
 
-    /// Takes what was refused, and will not be proposed again.
+    /// Takes a stream's refused chunks, which will not be proposed again.
     pub(super) fn take_refused(&mut self, stream: StreamId) -> VecDeque<Chunk> {
         match self.streams.get_mut(&stream) {
             Some(kept) => std::mem::take(&mut kept.refused),
@@ -92,7 +93,7 @@ impl Aside {
         }
     }
 
-    /// Publishes to these streams were not turned away: those that are next have all their time to wait.
+    /// Records that publishes to these streams were accepted, so that the next ones to be buffered get a full timeout.
     pub(super) fn went_on(&mut self, streams: impl Iterator<Item = StreamId>) {
         if !self.tried.is_empty() {
             for stream in streams {
@@ -101,14 +102,14 @@ impl Aside {
         }
     }
 
-    /// Keeps what comes behind what is kept of the stream already.
+    /// Buffers a chunk behind the stream's already buffered ones.
     pub(super) fn keep_later(&mut self, stream: StreamId, chunk: Chunk) {
         if let Some(kept) = self.streams.get_mut(&stream) {
             kept.later.push_back(chunk);
         }
     }
 
-    /// Keeps what will come of the stream.
+    /// Starts buffering the stream's future publishes.
     pub(super) fn expect(&mut self, stream: &StreamRef, flights: u64) {
         self.of(stream, flights);
     }
@@ -123,14 +124,15 @@ impl Aside {
             flights,
             since: tried
                 .remove(&stream.id())
-                // Longer ago it was another move.
+                // An older retry belonged to a different move.
                 .filter(|tried| tried.at.elapsed() < TRIED)
                 .map_or(now, |tried| tried.since),
             not_before: now + PAUSE,
         })
     }
 
-    /// A stream of this `group` whose publishes have their turn, now that so many flights have landed.
+    /// Removes and returns the buffered publishes of a stream that is ready for release, given that `completed` proposals have
+    /// finished.
     pub(super) fn next(&mut self, group: u32, landed: u64, is_closed: bool) -> Option<Turn> {
         let (id, kept) = self.streams.iter().find(|(_, kept)| {
             let may_try = !kept.stream.is_moving() && Instant::now() >= kept.not_before;
@@ -153,7 +155,7 @@ impl Aside {
         })
     }
 
-    /// When to look again, at the latest.
+    /// The latest time for the next check.
     pub(super) fn next_look(&self) -> Option<Instant> {
         (!self.streams.is_empty()).then(|| Instant::now() + PAUSE)
     }

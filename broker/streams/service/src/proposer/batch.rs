@@ -1,4 +1,4 @@
-//! Publishes on their way in.
+//! Collects one thread's publishes into chunks, and submits them to their groups.
 
 use std::sync::Arc;
 
@@ -15,18 +15,18 @@ use crate::handle::StreamRef;
 use crate::outlet::FrontId;
 use crate::{Level2, Level4};
 
-/// About what a command has besides its message.
+/// Estimated encoding overhead of a publish command.
 const OVERHEAD_BYTES: usize = 32;
 
-/// What one thread publishes, to any streams. Nothing is stored before it is [sent](PublishBatch::send).
+/// One thread's publishes, to any streams. Nothing is stored until the batch is [sent](PublishBatch::send).
 #[derive(Default)]
 pub struct PublishBatch {
     front: FrontId,
-    /// What goes in by one door, for one account.
+    /// The chunks being built, each for one proposal queue and account.
     begun: Vec<Begun>,
-    /// When the doors of these streams were looked up.
+    /// The redirect epoch in which the chunks' proposal queues were looked up.
     moment: Option<Moment>,
-    /// Messages that were for several streams.
+    /// Counter that assigns IDs to shared messages.
     shared: u64,
 }
 
@@ -36,11 +36,11 @@ struct Begun {
     commands: Vec<u8>,
     ends: Vec<u32>,
     tickets: Tickets,
-    /// The message of the last command, if others may share it, and the command that it stands in.
+    /// If the last command's message can be shared: its sharing ID, and the ordinal of the command that contains it.
     shared: Option<(u64, usize)>,
 }
 
-/// One message that goes to several streams.
+/// Identifies one message that is published to several streams.
 #[derive(Clone, Copy, Debug)]
 pub struct Sharing {
     number: u64,
@@ -48,7 +48,7 @@ pub struct Sharing {
 }
 
 impl PublishBatch {
-    /// Begins a message that is [written once](Publishing::push_shared) for all of its streams that are in one group.
+    /// Starts a message that is [written once](Publishing::push_shared) for all of its streams in the same group.
     pub fn share(&mut self, _: Level2) -> Sharing {
         self.shared += 1;
         Sharing {
@@ -66,7 +66,7 @@ impl PublishBatch {
         }
     }
 
-    /// What this front publishes, which is told what becomes of it.
+    /// Creates a batch whose outcomes are reported to `front`.
     pub fn of(front: FrontId) -> Self {
         Self {
             front,
@@ -74,10 +74,10 @@ impl PublishBatch {
         }
     }
 
-    /// Begins to publish to a stream: about so many messages, of so many bytes in all.
+    /// Starts publishing to a stream. `messages` and `bytes` are estimates of the count and total size.
     ///
     /// # Errors
-    /// The stream's account or the node may not hold so much more.
+    /// Fails if `bytes` would exceed the storage limit of the stream's account or the node.
     pub fn to<'a>(
         &'a mut self,
         stream: &'a StreamRef,
@@ -104,7 +104,8 @@ impl PublishBatch {
         }
     }
 
-    /// The same for a note that lets messages be removed. No limit and no full disk refuses it: nothing would make room then.
+    /// Like [`to`](Self::to), for a record that allows messages to be removed. It bypasses limits and the disk-full check, since
+    /// space could otherwise never be freed.
     pub fn to_make_room<'a>(&'a mut self, stream: &'a StreamRef, bytes: usize) -> Publishing<'a> {
         self.begin((stream, true), None, 1, bytes)
     }
@@ -117,7 +118,8 @@ impl PublishBatch {
         bytes: usize,
     ) -> Publishing<'a> {
         let (door, moment) = stream.entrance().look();
-        // Behind a change the same stream may have another door, by which nothing may come in before what is here.
+        // After a redirect, the stream may have a different queue. Send the collected publishes first, so that new ones cannot
+        // overtake them.
         if !self.moment.as_ref().is_some_and(|of| of.is_same(&moment)) {
             self.send();
             self.moment = Some(moment.keep());
@@ -128,7 +130,7 @@ impl PublishBatch {
                 && Arc::ptr_eq(begun.tickets.account(), account)
                 && begun.makes_room == makes_room
         };
-        // Only the door's last chunk may grow, so that the order of all publishes is kept.
+        // Only the queue's last chunk may grow, which preserves the order of all publishes.
         let last = self.begun.iter().rposition(is_its);
         let last = last.filter(|at| self.begun[*at].tickets.pipeline.as_ref() == pipeline);
         let at = last.unwrap_or_else(|| {
@@ -149,8 +151,8 @@ impl PublishBatch {
         Publishing { stream, begun }
     }
 
-    /// Hands all of it over. The outcomes come through [`Outlet::published`](crate::Outlet::published); where it can not be
-    /// taken in, at once.
+    /// Submits all publishes. Outcomes are reported through [`StreamEvents::published`](crate::StreamEvents::published),
+    /// immediately for any that cannot be queued.
     pub fn send(&mut self) {
         let Some(moment) = self.moment.take() else {
             return;
@@ -175,21 +177,22 @@ impl PublishBatch {
     }
 }
 
-/// Publishes to one stream.
+/// Adds publishes for one stream to a batch.
 pub struct Publishing<'a> {
     stream: &'a StreamRef,
     begun: &'a mut Begun,
 }
 
 impl Publishing<'_> {
-    /// Adds a message. The ticket comes back with its outcome, and means something to the front only; empty: nobody waits.
+    /// Adds a message. The `ticket` is opaque, and is returned with the outcome; if it is empty, no outcome is reported.
     pub fn push(&mut self, message: &(impl Storable + ?Sized), ticket: &[u8]) {
         self.stream.encode(message, &mut self.begun.commands);
         self.begun.shared = None;
         self.end(ticket);
     }
 
-    /// The same. All messages of one `sharing` are equal but for their subjects.
+    /// Like [`push`](Self::push), but writes the message only once per `sharing`. All messages of a `sharing` must be equal
+    /// except for their subjects.
     pub fn push_shared(&mut self, sharing: Option<Sharing>, message: &Publish<'_>, ticket: &[u8]) {
         let sharing = sharing.filter(|_| !self.stream.transforms());
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {

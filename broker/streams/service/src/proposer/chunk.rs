@@ -1,4 +1,4 @@
-//! Commands that were handed over together, and who waits for their outcomes.
+//! Chunks: commands that were submitted together, with the waiters for their outcomes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,43 +11,42 @@ use crate::command::share::{is_share, nth, select};
 use crate::command::{Group, Outcome, StreamId};
 use crate::error::Error;
 
-/// What a caller is told: the outcome of each of its commands, or why there is none.
+/// The response to a caller: one outcome per command, or the error for all of them.
 pub(crate) type Answer = Result<Vec<Outcome>, Error>;
 
-/// What a chunk costs beside its commands.
+/// Memory overhead charged per chunk.
 const CHUNK_BYTES: usize = 256;
 
-/// What a command costs beside its bytes: its end, and who waits for it.
+/// Memory overhead charged per command, for its end offset and waiter.
 const COMMAND_BYTES: usize = 64;
 
-/// Encoded commands, one after the other.
+/// Concatenated encoded commands that were submitted together.
 pub(crate) struct Chunk {
     commands: Vec<u8>,
-    /// Where each command ends.
+    /// End offset of each command.
     ends: Vec<u32>,
-    /// A full disk refuses it, as clients published it.
+    /// Whether the chunk counts as client publishes, which a full disk refuses.
     published: bool,
-    /// Where it may be proposed.
     scope: Scope,
-    /// What came before it, if that has to be stored first: something of it was refused.
+    /// Flag shared by chunks that must be stored in order. Set once one of them is refused, which refuses the rest.
     is_broken: Option<Arc<AtomicBool>>,
     waiters: Waiters,
 }
 
-/// Where a chunk may be proposed.
+/// Restricts the node and term in which a chunk may be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
-    /// By the node that leads.
+    /// Any leader; the chunk is forwarded if needed.
     Anywhere,
-    /// By this node, if it leads: another one forwarded it, and it goes no further.
+    /// Only this node, if it leads. The chunk was already forwarded once.
     Here,
-    /// By this node, while it leads in this term.
+    /// Only this node, while it leads in this term.
     Term(u64),
 }
 
-/// Who waits for the outcomes of a chunk.
+/// The recipients of a chunk's outcomes.
 pub(crate) enum Waiters {
-    /// Clients of this node that publish.
+    /// Publishers connected to this node.
     Publishers(Publishers),
     /// One caller for all commands.
     Caller {
@@ -83,7 +82,7 @@ impl Chunk {
         }
     }
 
-    /// Publishes, and who waits for each of them.
+    /// Publishes with one ticket each.
     pub(super) fn of_publishers(commands: Vec<u8>, ends: Vec<u32>, publishers: Publishers) -> Self {
         debug_assert_eq!(ends.len(), publishers.len());
         Self {
@@ -96,19 +95,19 @@ impl Chunk {
         }
     }
 
-    /// A full disk refuses it, as if clients published it.
+    /// Makes a full disk refuse the chunk, like client publishes.
     pub(crate) fn like_published(mut self) -> Self {
         self.published = true;
         self
     }
 
-    /// A full disk does not refuse it: it lets messages be removed.
+    /// Exempts the chunk from the disk-full check, because it allows messages to be removed.
     pub(super) fn making_room(mut self) -> Self {
         self.published = false;
         self
     }
 
-    /// Clients of this node publish to one of these streams with it.
+    /// Whether the chunk has local publishes to a stream that satisfies `is_wanted`.
     pub(super) fn has_any(&self, mut is_wanted: impl FnMut(StreamId) -> bool) -> bool {
         match &self.waiters {
             Waiters::Publishers(publishers) => publishers.streams().any(&mut is_wanted),
@@ -116,8 +115,8 @@ impl Chunk {
         }
     }
 
-    /// Takes out what clients publish to wanted streams: chunks in the order of their commands, each of one of these streams, or
-    /// of none.
+    /// Splits the chunk in command order. Each part has the local publishes to one stream that satisfies `is_wanted`, or to
+    /// other streams (`None`).
     pub(super) fn part(self, is_wanted: impl Fn(StreamId) -> bool) -> Vec<(Option<StreamId>, Self)> {
         let Waiters::Publishers(publishers) = &self.waiters else {
             return vec![(None, self)];
@@ -136,7 +135,7 @@ impl Chunk {
         parts.collect()
     }
 
-    /// The chunk without its first `count` commands, whose waiters were taken already.
+    /// Drops the first `count` commands, whose waiters were already taken.
     pub(crate) fn without(self, count: usize) -> Self {
         if count == 0 {
             return self;
@@ -149,12 +148,13 @@ impl Chunk {
         }
     }
 
-    /// What it costs to keep it.
+    /// The memory charged for the chunk.
     pub(crate) fn bytes(&self) -> usize {
         CHUNK_BYTES + self.commands.len() + self.ends.len() * COMMAND_BYTES
     }
 
-    /// How many commands from `from` on fit into `room` bytes; at least one, and all that share a message or a group with the last.
+    /// Number of commands starting at `from` that fit into `max_bytes`. At least one, and extended so that no shared message or
+    /// `Group` is split.
     pub(crate) fn fitting(&self, from: usize, room: usize) -> usize {
         let start = self.start(from);
         let fitting = self.ends[from..].partition_point(|&end| end as usize - start <= room);
@@ -177,29 +177,29 @@ impl Chunk {
         self.ends.len()
     }
 
-    /// A full disk refuses it.
+    /// Whether a full disk refuses the chunk.
     pub(crate) fn is_published(&self) -> bool {
         self.published
     }
 
-    /// The chunk may be proposed while this node leads in `term` only.
+    /// Restricts the chunk to this node's leadership in `term`.
     pub(crate) fn in_term(mut self, term: u64) -> Self {
         self.scope = Scope::Term(term);
         self
     }
 
-    /// It is refused if something was that came before it.
+    /// Makes the chunk fail if an earlier chunk with the same flag was refused.
     pub(crate) fn behind(mut self, is_broken: &Arc<AtomicBool>) -> Self {
         self.is_broken = Some(Arc::clone(is_broken));
         self
     }
 
-    /// The chunk is for the node that leads, whichever that is.
+    /// Whether the chunk may be forwarded to another leader.
     pub(crate) fn may_be_forwarded(&self) -> bool {
         self.scope == Scope::Anywhere
     }
 
-    /// This node, which leads in `term`, may propose it.
+    /// Whether this node, as the leader in `term`, may propose the chunk.
     pub(crate) fn may_be_proposed_in(&self, term: u64) -> bool {
         let is_broken = self.is_broken.as_ref();
         !is_broken.is_some_and(|is_broken| is_broken.load(Ordering::Relaxed))
@@ -213,12 +213,12 @@ impl Chunk {
         matches!(&self.waiters, Waiters::Publishers(publishers) if publishers.pipeline().is_some_and(Pipeline::is_broken))
     }
 
-    /// A caller's commands stay together.
+    /// Whether the chunk may span several entries. A caller's commands stay together.
     pub(crate) fn may_be_cut(&self) -> bool {
         matches!(self.waiters, Waiters::Publishers { .. })
     }
 
-    /// `count` commands from number `from` on, and where each of them ends.
+    /// The bytes and relative end offsets of `count` commands starting at `from`.
     pub(super) fn range(&self, from: usize, count: usize) -> (&[u8], impl Iterator<Item = u32>) {
         let start = self.start(from);
         let ends = &self.ends[from..from + count];
@@ -227,7 +227,7 @@ impl Chunk {
         (&self.commands[start..end], ends)
     }
 
-    /// Takes those who wait for the next `count` commands; each waiter is taken once.
+    /// Takes the waiters of the next `count` commands. Each waiter is taken only once.
     pub(crate) fn take_waiters(&mut self, count: usize) -> Waiters {
         match &mut self.waiters {
             Waiters::Publishers(publishers) => Waiters::Publishers(publishers.take(count)),
@@ -242,7 +242,7 @@ impl Chunk {
         }
     }
 
-    /// Those who are to be told that it is refused.
+    /// Returns the waiters of a refused chunk, and marks its successors as broken.
     pub(crate) fn into_waiters(self) -> Waiters {
         if let Some(is_broken) = &self.is_broken {
             is_broken.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Proposing an entry that has increments of [counters](crate::counter). No other entry follows it before it has landed.
+//! Proposes an entry that contains [counter](crate::counter) increments. No other entry is proposed until it completes.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::machine::GroupMachine;
 use crate::readers::Readers;
 
-/// Proposals that settle nothing, after which the increments of one stream are refused so that the others can go on.
+/// Number of retries without progress after which one stream's increments stay refused, so that the other streams can continue.
 const MAX_STALLS: usize = 3;
 
 /// A replica's access to the current totals.
@@ -23,7 +23,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Proposes the entry, and then its stale increments again.
+    /// Proposes the entry, and then retries its stale increments.
     pub(super) async fn propose(self: Arc<Self>, way: Arc<Way>, term: u64, data: Bytes) -> Landing {
         let entry = EntryReader::new(&data).map_err(|_| Failure::Refused(Error::BadRequest))?;
         let mut outcomes = self.propose_once(&way, term, data.clone()).await?;
@@ -54,7 +54,7 @@ impl Counters {
             }
             let (again, ordinals) = select(&entry, &open, entry.timestamp_ns() + round);
             let landed = match self.propose_once(&way, term, again).await {
-                // What is left of a group cannot follow its stream, so it stays refused.
+                // The remainder of a group cannot follow its stream to another data group, so it stays refused.
                 Ok(landed) => landed
                     .into_iter()
                     .map(|outcome| {
@@ -92,12 +92,12 @@ impl Counters {
     }
 }
 
-/// The timestamps that are reserved for an entry and its repetitions, because no two entries may have the same.
+/// Number of timestamps to reserve for an entry and its retries, because no two entries may have the same.
 pub(super) fn timestamps(entry: &[u8]) -> u64 {
     EntryReader::new(entry).map_or(0, |entry| (entry.count() * (MAX_STALLS + 1)) as u64)
 }
 
-/// An entry of the `open` commands and what is left of their groups, and the former ordinal of each command.
+/// Builds an entry of the `open` commands and their adjusted `Group` headers. Also returns each command's original ordinal.
 fn select(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64) -> (Bytes, Vec<usize>) {
     let (mut out, mut ordinals) = (EntryBuilder::new(timestamp_ns), Vec::new());
     for ordinal in 0..entry.count() {

@@ -1,8 +1,8 @@
-//! Waiting a moment for those who publish again as soon as they are answered.
+//! Lingers briefly for synchronous publishers, which publish again as soon as they get a response.
 //!
-//! When an entry has landed, the next one could leave with the first of them. The others would come just too late for it, and
-//! wait for two syncs each time. So it leaves when as many are there as have waited together, or after the time that the
-//! last entry took. Where nobody comes, the next entries are not held up.
+//! After an entry commits, the next one could be proposed with the fastest of them. The others would just miss it, and wait for
+//! two fsyncs each time. The proposer therefore waits until as many chunks are queued as were in flight and waiting before, or
+//! at most as long as the last entry took. If the publishers do not return, the following entries do not linger.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -12,33 +12,33 @@ use super::chunk::Chunk;
 use crate::clock::{Clock, Sleep};
 use crate::queue::Queue;
 
-/// An entry waits no longer than the last one took, nor longer than this.
+/// Maximum linger time. It is also limited to the last entry's latency.
 const LONGEST_NS: u64 = 2_000_000;
 
-/// After waiting in vain n times in a row, 2ⁿ - 1 entries leave at once. This is the highest n.
+/// After n consecutive wasted lingers, the next 2ⁿ - 1 entries do not linger. This is the maximum n.
 const VAIN: u32 = 8;
 
 pub(super) struct Delay {
     clock: Arc<dyn Clock>,
     wait: Option<Wait>,
-    /// How many times in a row nobody came.
+    /// Number of consecutive wasted lingers.
     vain: u32,
-    /// Entries that still leave at once.
+    /// Number of upcoming entries that do not linger.
     skipped: u32,
 }
 
 struct Wait {
-    /// Chunks that came while the last entry was on its way, and how long that took.
+    /// Number of chunks that arrived while the last entry was in flight.
     before: usize,
     took_ns: u64,
-    /// How many have to wait.
+    /// Number of queued chunks that ends the linger.
     wanted: usize,
     began_ns: u64,
     end: Sleep,
 }
 
 impl Wait {
-    /// Nobody came again: there were few, or no more than come at any time.
+    /// Whether the linger was wasted: few chunks arrived, or not many more than at the usual rate.
     fn is_vain(&self, waiting: usize, now_ns: u64) -> bool {
         let came = waiting.saturating_sub(self.before);
         let waited_ns = now_ns.saturating_sub(self.began_ns);
@@ -57,7 +57,8 @@ impl Delay {
         }
     }
 
-    /// An entry of so many chunks has landed while `before` waited already, and nothing else is on its way.
+    /// Starts a linger, unless backing off. Called when an entry of `chunks` chunks has committed, `before` chunks are queued,
+    /// and nothing is in flight.
     pub(super) fn landed(&mut self, chunks: usize, took_ns: u64, before: usize, queue: &Queue<Chunk>) {
         if self.skipped > 0 {
             self.skipped -= 1;
@@ -78,7 +79,7 @@ impl Delay {
         queue.want(before + chunks);
     }
 
-    /// Ready when what waits may leave. Look again after the queue has woken the task.
+    /// Returns `Ready` when the queued chunks may be proposed. Poll again when the queue wakes the task.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, queue: &Queue<Chunk>) -> Poll<()> {
         let Some(wait) = &mut self.wait else {
             return Poll::Ready(());
@@ -106,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    /// Time stands still until it is set. Nobody is woken.
+    /// A clock that advances only when set, and wakes no task.
     #[derive(Default)]
     struct Hands(Arc<AtomicU64>);
 
@@ -206,7 +207,7 @@ mod tests {
         let mut delay = Delay::new(Arc::new(hands));
         let mut waited = 0;
         for _ in 0..1_000 {
-            // Ten come while an entry is on its way, and as many while the next one waits for so long.
+            // Ten chunks arrive while an entry is in flight, and ten more during an equally long linger.
             let chunks = queue.len().max(10);
             leave(&queue);
             come(&queue, 10);

@@ -1,4 +1,4 @@
-//! Where commands come in.
+//! The bounded queue of commands in front of a group's proposer.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
 use std::sync::{Arc, Weak};
@@ -19,22 +19,22 @@ use crate::outlet::Outlet;
 use crate::queue::Queue;
 use crate::registry::Registry;
 
-/// Above this, publishers are held back.
+/// Queue size at which publishers get backpressure.
 const FULL_BYTES: usize = 16 << 20;
 
-/// Above this, publishes are refused: their publishers were held back, and this came all the same.
+/// Queue size at which publishes that arrive despite backpressure are refused.
 const REFUSE_BYTES: usize = 64 << 20;
 
-/// The way into one group, from any thread. Nothing here waits.
+/// Accepts commands for one group from any thread, without blocking.
 pub(crate) struct Door {
     pub(super) queue: Arc<Queue<Chunk>>,
     pub(super) outlet: Arc<dyn Outlet>,
     streams: Weak<Registry>,
-    /// Streams that were published to by this door, and are in another group now.
+    /// Streams that used this queue and have since moved to another group.
     left: SegQueue<StreamId>,
-    /// Nobody proposes what comes in here any more.
+    /// The proposer task has exited.
     has_ended: AtomicBool,
-    /// Backups that are taking their snapshots.
+    /// Number of backups that have paused proposals to take a snapshot.
     pauses: AtomicU32,
 }
 
@@ -50,7 +50,7 @@ impl Door {
         })
     }
 
-    /// The task that proposes what comes in here. `on_disk`: what is published is refused when the disk is full.
+    /// Creates the proposer that drains this queue. With `on_disk`, it refuses publishes while the disk is full.
     pub(crate) fn proposer(
         self: &Arc<Self>,
         way: Arc<Way>,
@@ -60,13 +60,12 @@ impl Door {
         Proposer::new(Arc::clone(self), way, clock, on_disk)
     }
 
-    /// So much waits that publishers are to be held back.
+    /// Whether publishers should get backpressure.
     pub(crate) fn is_full(&self) -> bool {
         self.queue.kept_bytes() >= FULL_BYTES
     }
 
-    /// Commands of one caller, to be applied in one entry. The receiver is dropped without a word when their outcome is
-    /// not known.
+    /// Submits commands to be applied in one entry. The channel closes without a reply if their outcome is unknown.
     pub(crate) fn submit<'a>(
         &self,
         commands: impl IntoIterator<Item = &'a Command>,
@@ -79,7 +78,7 @@ impl Door {
         self.submit_chunk(|tell| Chunk::of_caller(bytes, ends, tell))
     }
 
-    /// One command, which is refused unless this node leads in `term` when it is proposed.
+    /// Submits one command, which is refused unless this node leads in `term` when it is proposed.
     pub(crate) fn submit_in_term(&self, command: &Command, term: u64) -> oneshot::Receiver<Answer> {
         let mut bytes = Vec::new();
         command.encode(&mut bytes);
@@ -87,8 +86,8 @@ impl Door {
         self.submit_encoded(bytes, ends, term)
     }
 
-    /// The same, for commands that are encoded already, and where each ends. They are refused unless this node leads in
-    /// `term` when they are proposed.
+    /// Submits encoded commands, with the end offset of each in `ends`. They are refused unless this node leads in `term` when
+    /// they are proposed.
     pub(crate) fn submit_encoded(
         &self,
         commands: Vec<u8>,
@@ -98,8 +97,8 @@ impl Door {
         self.submit_chunk(|tell| Chunk::of_caller(commands, ends, tell).in_term(term))
     }
 
-    /// Commands that another node forwards. `published`: they are publishes of its clients. They are refused unless this node
-    /// leads when they are proposed, and in `term`, if that is not 0.
+    /// Submits commands forwarded by another node; `published` marks them as client publishes. They are refused unless this node
+    /// leads when they are proposed, and does so in `term` if that is not 0.
     pub(crate) fn submit_forwarded(
         &self,
         commands: Vec<u8>,
@@ -131,34 +130,35 @@ impl Door {
         answer
     }
 
-    /// One command, and what came of it.
+    /// Submits one command and waits for its outcome.
     pub(crate) async fn call(&self, command: &Command) -> Result<crate::command::Outcome, Error> {
         Self::outcome(self.submit([command])).await
     }
 
-    /// What came of the one command that was submitted.
+    /// Waits for the outcome of a single submitted command.
     pub(crate) async fn outcome(answer: oneshot::Receiver<Answer>) -> Result<crate::command::Outcome, Error> {
         let answer = answer.await.map_err(|_| Error::OutcomeUnknown)??;
         answer.into_iter().next().ok_or(Error::OutcomeUnknown)
     }
 
-    /// Nothing, which is answered when all that came in before has its outcome. Whatever the answer is says that.
+    /// Submits an empty chunk, which gets its reply once all earlier chunks have completed.
     pub(crate) fn mark(&self) -> oneshot::Receiver<Answer> {
         self.submit([])
     }
 
-    /// Nothing more is taken in; what waits is still proposed.
+    /// Refuses new commands. Queued ones are still proposed.
     pub(crate) fn close(&self) {
         self.queue.close();
     }
 
-    /// Commands of this node, encoded already, wherever the group is led. They are applied in one entry, unless the disk is
-    /// full.
+    /// Submits encoded commands to be applied in one entry, whichever node leads. Like publishes, they are refused if the disk
+    /// is full.
     pub(crate) fn submit_stored(&self, commands: Vec<u8>, ends: Vec<u32>) -> oneshot::Receiver<Answer> {
         self.submit_chunk(|tell| Chunk::of_caller(commands, ends, tell).like_published())
     }
 
-    /// The same for one command, which is refused unless this node leads in `term`, and if something before it was.
+    /// Like [`submit_stored`](Self::submit_stored) for one command of a sequence. It is refused if this node does not lead in
+    /// `term`, or if an earlier command that shares `is_broken` was refused.
     pub(crate) fn submit_next(
         &self,
         command: Vec<u8>,
@@ -172,12 +172,12 @@ impl Door {
         })
     }
 
-    /// Who proposes looks again at what it keeps aside.
+    /// Wakes the proposer to recheck the publishes it has buffered for moving streams.
     pub(crate) fn wake(&self) {
         self.queue.wake();
     }
 
-    /// Commands wait in the queue until [`resume`](Door::resume).
+    /// Holds commands in the queue until [`resume`](Self::resume).
     pub(crate) fn pause(&self) {
         self.pauses.fetch_add(1, Ordering::SeqCst);
     }
@@ -191,13 +191,14 @@ impl Door {
         self.pauses.load(Ordering::SeqCst) > 0
     }
 
-    /// Takes a chunk that went in by another door. [`refuse_late`](Door::refuse_late) comes after it.
+    /// Enqueues a chunk without checking limits or closure, as for one transferred from another queue. Call
+    /// [`refuse_if_ended`](Self::refuse_if_ended) afterwards.
     pub(super) fn push(&self, chunk: Chunk) {
         let bytes = chunk.bytes();
         self.queue.push(chunk, bytes, &[WORTH_BYTES, ENTRY_BYTES]);
     }
 
-    /// Takes in what clients published, or refuses it.
+    /// Enqueues client publishes, or refuses them if the queue is closed or over its limit.
     pub(super) fn take_in(&self, chunk: Chunk) {
         if self.queue.is_closed() {
             self.refuse(chunk, &Error::NotAvailable);
@@ -209,9 +210,9 @@ impl Door {
         }
     }
 
-    /// Refuses what came in when nobody proposed it any more: who looked whether the queue is closed may have stood still since.
+    /// Refuses chunks enqueued after the proposer exited. A sender can stall between checking for closure and pushing.
     pub(crate) fn refuse_late(&self) {
-        // Whoever puts something in looks after that, and who ends looks after saying so: one of them finds it.
+        // Senders push and then check the flag; the proposer sets the flag and then drains. At least one of them sees the chunk.
         if self.has_ended.load(Ordering::SeqCst) {
             while let Some(chunk) = self.queue.pop() {
                 self.refuse(chunk, &Error::NotAvailable);
@@ -219,7 +220,7 @@ impl Door {
         }
     }
 
-    /// The same, by the door that each of its streams has now.
+    /// Splits a chunk by stream, and admits each part to that stream's current queue.
     pub(super) fn take_in_where_it_belongs(&self, chunk: Chunk) {
         for (stream, chunk) in chunk.part(|_| true) {
             match stream.and_then(|stream| self.stream(stream)) {
@@ -229,7 +230,7 @@ impl Door {
         }
     }
 
-    /// The stream is in another group now: publishes that come in here follow it.
+    /// Records that the stream has moved to another group, so that its queued publishes are redirected.
     pub(crate) fn leave(&self, stream: StreamId) {
         self.left.push(stream);
         match self.has_ended.load(Ordering::SeqCst) {
@@ -238,7 +239,7 @@ impl Door {
         }
     }
 
-    /// Nobody proposes what comes in here any more, and nothing waits.
+    /// Marks the proposer as exited, and refuses anything enqueued since.
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
@@ -246,7 +247,7 @@ impl Door {
         self.let_go();
     }
 
-    /// Streams that have left are published to where they are now: nothing of them is here.
+    /// Redirects moved streams to their new queues. None of their publishes may remain in this one.
     fn let_go(&self) {
         while let Some(stream) = self.next_left() {
             if let Some(stream) = self.stream(stream) {
@@ -255,12 +256,10 @@ impl Door {
         }
     }
 
-    /// A stream that has left since the last call.
     pub(super) fn next_left(&self) -> Option<StreamId> {
         self.left.pop()
     }
 
-    /// A stream, if there still is one.
     pub(super) fn stream(&self, stream: StreamId) -> Option<StreamRef> {
         self.streams.upgrade()?.by_id(stream)
     }

@@ -1,27 +1,27 @@
-//! How many entries of a group are in flight at once.
+//! Limits on a group's entries in flight.
 
 use super::{ENTRY_BYTES, WORTH_BYTES};
 
-/// In a cluster, where each entry is a message to each follower.
+/// The limit in a cluster, where each entry costs a message to every follower.
 const FLYING: usize = 2;
 
-/// On a node that is alone. When an fsync ends, the next one begins at once with the entries that the log has by then. What still
-/// waits here misses it: of a client's five requests under way, two or three would.
+/// The limit on a standalone node. Each fsync starts as soon as the previous one ends, and covers only entries already in the
+/// log. With a lower limit, two or three of a client's five concurrent requests would miss it.
 const FLYING_ALONE: usize = 4;
 
-/// While full entries wait.
+/// The limit while a full entry's worth of commands is queued.
 const FLYING_FULL: usize = 8;
 
-/// What there is for the next entry.
+/// The commands available for the next entry.
 pub(super) struct Next {
-    /// In the queue.
+    /// Bytes in the proposal queue.
     pub(super) waiting_bytes: usize,
-    /// Something has left the queue for it already.
+    /// Some commands have already been dequeued for this entry.
     pub(super) is_begun: bool,
 }
 
 impl Next {
-    /// Whether it leaves behind so many entries, or collects more.
+    /// Whether to propose now, behind `in_flight` other entries, rather than collect more commands.
     pub(super) fn may_follow(&self, flying: usize, has_peers: bool) -> bool {
         match flying < if has_peers { FLYING } else { FLYING_ALONE } {
             true => self.waiting_bytes >= WORTH_BYTES || self.is_begun,
@@ -34,7 +34,7 @@ impl Next {
 mod tests {
     use super::*;
 
-    /// Entries in flight when no more may follow.
+    /// Returns the number of entries in flight at which no further one is proposed.
     fn most(waiting_bytes: usize, is_begun: bool, has_peers: bool) -> Option<usize> {
         let next = Next {
             waiting_bytes,

@@ -1,5 +1,5 @@
-//! Publishes follow their stream to the group that it moves to: what a group refuses because the stream leaves it is kept
-//! aside, with what comes behind it, and handed over when the stream is elsewhere.
+//! Redirects publishes when their stream moves. Publishes refused because of the move are buffered together with later ones, and
+//! passed to the new group in order.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::handle::StreamRef;
 
 impl Proposer {
-    /// What comes in for streams that are in another group now is kept aside from here on, until they have their turn.
+    /// Starts buffering publishes for streams that have moved away, until they can be passed on in order.
     fn expect_left(&mut self) {
         while let Some(stream) = self.door.next_left() {
             let stream = self.door.stream(stream);
@@ -27,7 +27,7 @@ impl Proposer {
         }
     }
 
-    /// Keeps aside what of a chunk is for streams of which something is kept. The rest is next.
+    /// Buffers the parts of a chunk whose streams already have buffered publishes. The other parts are proposed next.
     pub(super) fn keep_aside(&mut self, chunk: Chunk) {
         let mut rest = VecDeque::new();
         for (stream, chunk) in chunk.part(|stream| self.aside.keeps(stream)) {
@@ -39,7 +39,7 @@ impl Proposer {
         self.put_first(rest);
     }
 
-    /// Looks at what was kept aside; true: something has its turn.
+    /// Retries, redirects or refuses the buffered publishes that are due. Returns whether there were any.
     pub(super) fn turn_aside(&mut self, cx: &mut Context<'_>) -> bool {
         self.expect_left();
         let mut turned = false;
@@ -69,7 +69,8 @@ impl Proposer {
         turned
     }
 
-    /// These come before all that waits: what is begun, or was to be proposed again before, may be of the same stream.
+    /// Puts `chunks` ahead of all other commands, including the partly proposed chunk and earlier retries, which may be for the
+    /// same stream.
     fn propose_first(&mut self, mut chunks: VecDeque<Chunk>) {
         chunks.extend(self.begun.take().map(|(chunk, from)| chunk.without(from)));
         self.put_first(chunks);
@@ -80,7 +81,7 @@ impl Proposer {
         self.ready = chunks;
     }
 
-    /// Tells those who publish how much is kept here.
+    /// Reports the bytes held outside the queue, so that they count towards backpressure.
     fn count_aside(&mut self) {
         let ready: usize = self.ready.iter().map(Chunk::bytes).sum();
         let bytes = self.aside.bytes() + ready;
@@ -89,13 +90,14 @@ impl Proposer {
         }
     }
 
-    /// Publishes to the stream go in at the other group from now on: first these, then what of them is still here.
+    /// Redirects the stream to its new group's queue, transferring first `chunks` and then its publishes that are still queued
+    /// here.
     fn hand_over(&mut self, stream: &StreamRef, chunks: VecDeque<Chunk>) {
         stream.follow_seat(|door| {
             chunks.into_iter().for_each(|chunk| door.push(chunk));
             let begun = self.begun.take().map(|(chunk, from)| chunk.without(from));
             let ready = std::mem::take(&mut self.ready);
-            // All of it first: the door may be this one, if the stream came back.
+            // Drain first: the destination is this same queue if the stream has moved back.
             let waiting: Vec<_> = std::iter::from_fn(|| self.queue.pop()).collect();
             for chunk in begun.into_iter().chain(ready).chain(waiting) {
                 if !chunk.has_any(|of| of == stream.id()) {
@@ -112,7 +114,8 @@ impl Proposer {
         });
     }
 
-    /// Publishes that went to a node that did not lead wait for the next one: they had no effect.
+    /// Handles commands rejected by a non-leader. They had no effect, so publishes are buffered for the next leader; the rest
+    /// are refused.
     pub(super) fn land_not_led(&mut self, answers: &mut Answers<'_>, all: Vec<Waiters>, sent: &Sent) {
         let may_wait = !self.queue.is_closed() && !matches!(sent, Sent::Nothing);
         let mut first = 0;
@@ -128,8 +131,8 @@ impl Proposer {
         }
     }
 
-    /// These have had their turn, or may have. What is kept aside of their streams would come behind them, and is refused; what is
-    /// turned away from now on has all its time to wait.
+    /// Records that these publishes took effect, or may have. Earlier refused publishes to the same streams can no longer be
+    /// retried in order, so they fail. The timeout for buffered publishes restarts.
     pub(super) fn had_turn(&mut self, answers: &mut Answers<'_>, waiters: &Waiters) {
         let Waiters::Publishers(publishers) = waiters else {
             return;
@@ -146,7 +149,7 @@ impl Proposer {
         }
     }
 
-    /// Answers what took effect or was refused, and keeps aside what a group refused because the stream leaves it.
+    /// Reports the outcomes, except for publishes refused because their stream is moving, which are buffered.
     pub(super) fn land_moving(
         &mut self,
         answers: &mut Answers<'_>,
@@ -176,11 +179,11 @@ impl Proposer {
             }
             first += count;
         }
-        // Of the rest nothing was said.
+        // The remaining publishes got no outcome.
         answers.let_go(Waiters::Publishers(publishers));
     }
 
-    /// Keeps publishes that had no effect. They were sent, the first of them as number `first`.
+    /// Buffers publishes that had no effect, for a retry. Their commands are in `sent`, starting at index `first`.
     fn keep_refused(
         &mut self,
         answers: &mut Answers<'_>,

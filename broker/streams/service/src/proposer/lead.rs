@@ -1,23 +1,24 @@
-//! When an entry may follow others that are in flight.
+//! Decides when an entry may be pipelined behind others, across leader changes.
 //!
-//! What the old leader turns away, or the new one before it knows that it leads, can be sent again only if nothing behind it was
-//! stored. So a new leader gets an entry when all others have landed, and more than one when it has taken one.
+//! An entry rejected by the old leader, or by a new one that does not yet know it leads, can be resent only if no later entry
+//! was stored. A new leader therefore gets its first entry only when none is in flight, and several at once only after it has
+//! accepted one.
 
 use super::way::Leader;
 
-/// Who leads, and in which term as far as this node knows.
+/// A leader and its term, as known to this node.
 type Lead = (Leader, u64);
 
 #[derive(Default)]
 pub(super) struct Leads {
-    /// Where entries go now.
+    /// The leader that entries are currently sent to.
     now: Option<Lead>,
-    /// It has taken one.
+    /// The current leader has accepted an entry.
     is_proven: bool,
 }
 
 impl Leads {
-    /// Whether an entry may leave for this leader.
+    /// Whether an entry may be sent to this leader now. Switches to it if no entry is in flight.
     pub(super) fn turn_to(&mut self, lead: Lead, are_others_flying: bool) -> bool {
         if are_others_flying {
             return self.is_proven && self.now == Some(lead);

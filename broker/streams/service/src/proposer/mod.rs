@@ -1,10 +1,10 @@
-//! From commands to entries: one proposer a group.
+//! Turns commands into log entries, with one proposer task per group.
 //!
-//! Fronts and the service hand chunks of encoded commands over ([`Door`]); a task makes entries of them, at most
-//! [`ENTRY_BYTES`] each, proposes them, and gives each outcome to whoever waits for it. While entries are in flight
-//! what arrives is collected, so a slow disk makes larger entries, not more of them. Where another node leads the group,
-//! the commands go there instead, in the same order; where nobody does, they are held for a while. Publishes to a stream that
-//! moves to another group follow it there ([`aside`]).
+//! Frontends and the service submit chunks of encoded commands to a [`ProposalQueue`]. The task packs them into entries of at
+//! most [`ENTRY_BYTES`], proposes these, and returns each outcome to its waiter. Commands accumulate while entries are in
+//! flight, so a slow disk produces larger entries instead of more of them. If another node leads the group, commands are
+//! forwarded there in order; without a leader, they are held for a while. Publishes to a stream that moves to another group
+//! follow it there ([`buffered`]).
 
 mod answers;
 mod aside;
@@ -30,9 +30,8 @@ pub(crate) use door::Door;
 pub use pipeline::Pipeline;
 pub(crate) use way::{Leader, Way, refusal};
 
-/// An entry is closed at this size.
+/// Maximum size of a log entry, unless a single message is larger.
 const ENTRY_BYTES: usize = 64 << 10;
 
-/// While an entry is in flight, so much has to wait before another one follows it: an entry costs more than what it
-/// carries.
+/// Queued bytes that justify proposing another entry while one is in flight. Below this, the per-entry overhead dominates.
 const WORTH_BYTES: usize = 16 << 10;

@@ -1,4 +1,4 @@
-//! The task that makes entries of chunks.
+//! The proposer task, which packs chunks into log entries.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -27,10 +27,10 @@ use crate::from_storage;
 use crate::outlet::Outlet;
 use crate::queue::Queue;
 
-/// Entries that are finished in one turn of the task.
+/// Entries completed per poll before the task yields.
 const TURN: usize = 16;
 
-/// How long commands wait for somebody to lead the group, before they are refused: an election takes one to two seconds.
+/// Time that commands wait for a leader before they are refused. An election takes one to two seconds.
 const HOLD_NS: u64 = 5_000_000_000;
 
 type Flight = Pin<Box<dyn Future<Output = Landed> + Send>>;
@@ -42,45 +42,45 @@ struct Landed {
     outcome: Landing,
 }
 
-/// Commands that go together, and who waits for them.
+/// The waiters and total size of the commands collected for one entry.
 #[derive(Default)]
 struct Gathered {
     waiters: Vec<Waiters>,
     bytes: usize,
 }
 
-/// Proposes what waits in a queue until it is closed and empty.
+/// Drains a proposal queue until it is closed and empty.
 pub(crate) struct Proposer {
     pub(super) door: Arc<Door>,
-    /// The door's.
+    /// The inner queue of `proposals`.
     pub(super) queue: Arc<Queue<Chunk>>,
     pub(super) way: Arc<Way>,
     outlet: Arc<dyn Outlet>,
     clock: Arc<dyn Clock>,
-    /// What is published takes room on the disk.
+    /// The group stores publishes on disk, so they are refused while it is full.
     on_disk: bool,
-    /// A chunk of which some commands are in an entry already.
+    /// The chunk being packed, and the index of its first command that is not yet in an entry.
     pub(super) begun: Option<(Chunk, usize)>,
-    /// What was taken out of the queue and comes before all that is in it.
+    /// Dequeued chunks, which are proposed before any that are still queued.
     pub(super) ready: VecDeque<Chunk>,
-    /// Publishes to streams that move.
+    /// Buffered publishes that wait for a stream move or a new leader.
     pub(super) aside: Aside,
-    /// Bytes of both.
+    /// Total bytes in `ready` and `buffered`.
     pub(super) aside_bytes: usize,
-    /// When to look at these again.
+    /// Fires when the buffered publishes must be checked again.
     pub(super) aside_look: Option<Pin<Box<tokio::time::Sleep>>>,
     flights: FuturesOrdered<Flight>,
     leads: Leads,
     delay: Delay,
-    /// Flights up to now, and how many of them have landed.
+    /// Running totals of the proposals started and completed.
     pub(super) begun_flights: u64,
     pub(super) landed_flights: u64,
-    /// Ends when somebody leads the group, or after [`HOLD_NS`].
+    /// Completes when the group has a leader, or after [`LEADER_WAIT_NS`].
     held: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     last_timestamp_ns: u64,
-    /// The number of the last flight with counter increments.
+    /// The number of the last proposal with counter increments.
     counting_flight: u64,
-    /// Dropped to let that flight start, once those before it have landed.
+    /// Dropped to let that proposal start, once all earlier ones have completed.
     counting_gate: Option<oneshot::Sender<()>>,
 }
 
@@ -110,7 +110,7 @@ impl Proposer {
         }
     }
 
-    /// Runs until the queue is closed, and all that was in it has its outcome.
+    /// Runs until the queue is closed and all its commands have completed.
     pub(crate) async fn run(mut self) {
         std::future::poll_fn(|cx| self.poll(cx)).await;
         self.door.end();
@@ -147,7 +147,7 @@ impl Proposer {
             }
             if !moved {
                 self.queue.register(cx);
-                // What came between the look and the registration woke nobody.
+                // Check again: a chunk enqueued before the waker was registered caused no wake-up.
                 if !self.may_start(cx) || self.poll_chunk(cx) != Poll::Ready(true) {
                     return Poll::Pending;
                 }
@@ -180,7 +180,7 @@ impl Proposer {
         next.may_follow(self.flights.len(), self.way.has_peers())
     }
 
-    /// Sees to it that a chunk is begun; false: closed, and nothing waits.
+    /// Ensures that there is a current chunk. Returns false if the queue is closed and empty.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         if self.begun.is_none() {
             self.begun = self.ready.pop_front().map(|chunk| (chunk, 0));
@@ -194,7 +194,7 @@ impl Proposer {
         })
     }
 
-    /// Who takes what waits. Nobody: it was held as long as it may be.
+    /// Resolves the leader for the next entry, waiting up to [`LEADER_WAIT_NS`] if there is none.
     fn poll_leader(&mut self, cx: &mut Context<'_>) -> Poll<Leader> {
         let leader = self.way.leader();
         let may_be_held = self
@@ -220,7 +220,7 @@ impl Proposer {
         self.poll_turn(self.way.leader())
     }
 
-    /// Pending until a flight lands, where the next one may not follow it.
+    /// Returns `Pending` while the next entry must wait for those in flight.
     fn poll_turn(&mut self, leader: Leader) -> Poll<Leader> {
         let is_flying = !self.flights.is_empty();
         match leader == Leader::Nobody || self.leads.turn_to((leader, self.way.term()), is_flying) {
@@ -229,13 +229,14 @@ impl Proposer {
         }
     }
 
-    /// Sends what waits to whoever leads the group.
+    /// Proposes or forwards the queued commands, or refuses them if there is no leader.
     fn start(&mut self, leader: Leader) {
         match leader {
             Leader::Here => self.propose(),
             Leader::There(node) => self.forward(node),
             Leader::Nobody => match self.begun.take() {
-                // Another node handed it over to who leads: it is not held, lest it comes behind what follows it.
+                // A chunk that only this node may propose is refused at once. Holding it could reorder it behind later commands
+                // sent to the new leader.
                 Some((chunk, _)) if !chunk.may_be_forwarded() => self.refuse(chunk, &Error::NotAvailable),
                 begun => {
                     self.begun = begun;
@@ -245,9 +246,9 @@ impl Proposer {
         }
     }
 
-    /// Makes one entry of what waits, and proposes it.
+    /// Packs queued commands into one entry and proposes it.
     fn propose(&mut self) {
-        // No two entries have the same: what was there when a consumer was made is told by it.
+        // Timestamps must be unique: they determine which messages predate a consumer.
         self.last_timestamp_ns = self.clock.wall_ns().max(self.last_timestamp_ns + 1);
         let begun_bytes = self.begun.as_ref().map_or(0, |(chunk, _)| chunk.bytes());
         let expected_bytes = begun_bytes + self.queue.waiting_bytes();
@@ -261,7 +262,7 @@ impl Proposer {
                 self.refuse(chunk, &Error::NotAvailable);
                 continue;
             }
-            // What removes messages goes on: it makes room.
+            // Only publishes are refused. Other commands may remove messages and free space.
             if let Some(reason) = full.as_ref().filter(|_| chunk.is_published()) {
                 self.refuse(chunk, &from_storage(reason.clone()));
                 continue;
@@ -303,7 +304,7 @@ impl Proposer {
         (Box::pin(flight), Sent::Entry(entry))
     }
 
-    /// Hands what waits over to the node that leads the group. What clients published is not mixed with the rest.
+    /// Forwards queued commands to the leader. One request never mixes client publishes with other commands.
     fn forward(&mut self, node: u64) {
         let (mut commands, mut ends) = (Vec::new(), Vec::new());
         let (mut gathered, mut published) = (Gathered::default(), false);
@@ -350,7 +351,8 @@ impl Proposer {
         answers.send();
     }
 
-    /// The next chunk, and its first command that is not in an entry yet. What is published to streams that move is kept aside.
+    /// Returns the next chunk and the index of its first unproposed command. Publishes to streams with buffered publishes are
+    /// buffered too.
     fn next_chunk(&mut self) -> Option<(Chunk, usize)> {
         loop {
             let (chunk, from) = self.begun.take().or_else(|| {
@@ -368,8 +370,8 @@ impl Proposer {
         }
     }
 
-    /// Adds as much of a chunk as there is room for; true: no more fits. `push` takes so many of its commands, and says how many
-    /// bytes these are.
+    /// Adds as much of a chunk as fits, and returns whether the entry is full. `push` appends the given number of commands and
+    /// returns their size.
     fn gather(
         &mut self,
         gathered: &mut Gathered,
@@ -433,7 +435,7 @@ impl Proposer {
                 for waiters in flight.waiters {
                     let count = waiters.len();
                     if count == 0 && !self.aside.is_empty() {
-                        // Something that came in before this has no outcome yet.
+                        // A barrier cannot succeed while earlier publishes are still buffered.
                         published.refuse(waiters, &Error::NotAvailable);
                         continue;
                     }

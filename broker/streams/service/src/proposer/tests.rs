@@ -1,4 +1,4 @@
-//! Each ticket comes back once, whatever happens.
+//! Tests that each publish ticket is returned exactly once, on success and on failure.
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use crate::outlet::{Advisory, Delivery, FrontId, Outlet, Published, Room, Status
 use crate::registry::Registry;
 use crate::types::Said;
 
-/// A front, a ticket, and what became of it.
+/// A frontend, a ticket and the result of its publish.
 type Told = (FrontId, String, Result<u64, Error>);
 
-/// Remembers what fronts are told, a call at a time.
+/// Records the results reported to frontends, one vector per callback.
 #[derive(Default)]
 struct Ear(Mutex<Vec<Vec<Told>>>);
 
@@ -102,7 +102,7 @@ fn what_nobody_knows_is_said_to_those_who_can_not_stop_waiting() {
     for front in [FrontId::NATS, FrontId::MQTT] {
         let mut answers = Answers::new(&ear);
         answers.let_go(Waiters::Publishers(publishers(front, &account, &["a", "", "b"])));
-        // There is an outcome for the first one only.
+        // Only the first publish has an outcome.
         let some = Waiters::Publishers(publishers(front, &account, &["c", "d"]));
         answers.answer(some, [Outcome::Stored { seq: 1 }].into_iter());
         answers.send();
@@ -138,7 +138,7 @@ fn what_comes_in_too_late_is_refused() {
             Err::<u64, _>(Error::NotAvailable),
         )]
     };
-    // Who looked before the door was closed, and puts something in before or after its task has ended.
+    // Simulates a sender that passed the closure check and then pushes, once before and once after the proposer exits.
     door.close();
     door.push(chunk("before"));
     assert!(ear.take().is_empty());

@@ -1,4 +1,4 @@
-//! Who waits for what becomes of publishes.
+//! Tickets: opaque per-publish tokens that are returned to the frontend with each outcome.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,24 +7,24 @@ use super::Pipeline;
 use crate::command::StreamId;
 use crate::outlet::FrontId;
 
-/// What a front wants back with the outcomes of publishes of one account that came in together.
+/// The tickets of one batch of publishes from one frontend and account.
 pub(super) struct Tickets {
     front: FrontId,
     account: Arc<str>,
-    /// Names of streams, each followed by the tickets of what is published to it.
+    /// Each stream name, followed by the tickets of the messages published to it.
     words: Vec<u8>,
-    /// Where the ticket of each message ends.
+    /// End offset of each message's ticket in `buffer`.
     ends: Vec<u32>,
     parts: Vec<Part>,
     pub(super) pipeline: Option<Pipeline>,
 }
 
-/// Messages to one stream that follow each other.
+/// Consecutive messages to one stream.
 struct Part {
     stream: StreamId,
-    /// The number of the first one.
+    /// Index of the first message.
     first: usize,
-    /// Where the stream's name stands.
+    /// Location of the stream name in the buffer.
     name: Range<usize>,
 }
 
@@ -48,7 +48,7 @@ impl Tickets {
         &self.account
     }
 
-    /// Adds the ticket of a message; empty: nobody wants to know.
+    /// Adds a message's ticket. An empty ticket requests no reply.
     pub(super) fn push(&mut self, (stream, name): (StreamId, &str), ticket: &[u8]) {
         if self.parts.last().is_none_or(|part| part.stream != stream) {
             let start = self.words.len();
@@ -76,7 +76,7 @@ impl Tickets {
     }
 }
 
-/// Those who wait for some of these messages, one after the other.
+/// A contiguous range of a batch's tickets: the publishers that wait for those messages.
 #[derive(Clone)]
 pub(crate) struct Publishers {
     all: Arc<Tickets>,
@@ -107,7 +107,7 @@ impl Publishers {
         self.numbers.len()
     }
 
-    /// Takes the first `count` of them.
+    /// Splits off the first `count` messages.
     pub(super) fn take(&mut self, count: usize) -> Self {
         let middle = (self.numbers.start + count).min(self.numbers.end);
         let first = self.numbers.start..middle;
@@ -118,12 +118,12 @@ impl Publishers {
         }
     }
 
-    /// The streams that are published to, in the order of the messages. One may come again.
+    /// Iterates over the destination streams in message order. A stream can occur more than once.
     pub(super) fn streams(&self) -> impl Iterator<Item = StreamId> + '_ {
         self.parts().map(|(part, _)| part.stream)
     }
 
-    /// Parts them where `key`, asked for each stream, changes.
+    /// Splits the range wherever `key`, evaluated for each stream, changes.
     pub(super) fn split<K: PartialEq>(&self, key: impl Fn(StreamId) -> K) -> Vec<(K, Self)> {
         let mut apart: Vec<(K, Self)> = Vec::new();
         for (part, numbers) in self.parts() {
@@ -142,7 +142,7 @@ impl Publishers {
         apart
     }
 
-    /// For each message the name of its stream, and its ticket.
+    /// Iterates over each message's stream name and ticket.
     pub(super) fn tickets(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.parts().flat_map(move |(part, numbers)| {
             let name = self.all.name(part);
@@ -172,7 +172,7 @@ mod tests {
 
     use super::*;
 
-    /// Streams with tickets, as `Publishers` tell them.
+    /// Collects the stream name and ticket of each message.
     fn told(publishers: &Publishers) -> Vec<(String, Vec<u8>)> {
         let tickets = publishers.tickets();
         tickets

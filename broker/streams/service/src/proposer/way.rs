@@ -1,4 +1,4 @@
-//! Who proposes a group's commands: this node, or the one that leads the group.
+//! Routes a group's commands to its leader, which is this node or a peer.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,37 +17,36 @@ use crate::error::Error;
 use crate::from_storage;
 use crate::peers::{Answered, Peers, Question};
 
-/// What became of commands.
+/// The outcomes of proposed commands, or the reason why there are none.
 pub(super) type Landing = Result<Vec<Outcome>, Failure>;
 
-/// Why commands have no outcomes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Whether they took effect is not known.
+    /// The commands may or may not have taken effect.
     Unknown,
-    /// They went to a node that did not lead: they had no effect.
+    /// The commands reached a non-leader and had no effect.
     NotLed,
-    /// They had no effect, and never will.
+    /// The commands had no effect, and never will.
     Refused(Error),
 }
 
-/// Commands on their way.
+/// Resolves when proposed or forwarded commands complete.
 pub(super) type Flight = Pin<Box<dyn Future<Output = Landing> + Send>>;
 
-/// Commands as they went out, until their outcomes are known.
+/// The commands as sent, kept for a retry until their outcomes are known.
 pub(super) enum Sent {
     Entry(Bytes),
     Commands { commands: Vec<u8>, ends: Vec<u32> },
     Nothing,
 }
 
-/// No commands: these land when all that went out before them has.
+/// An empty proposal, used as a barrier. It is ready at once, and the proposer completes proposals in order.
 pub(super) fn nothing() -> (Flight, Sent) {
     (Box::pin(std::future::ready(Ok(Vec::new()))), Sent::Nothing)
 }
 
 impl Sent {
-    /// A command, by its place among all.
+    /// Returns the command at this index.
     pub(super) fn command(&self, number: usize) -> Option<&[u8]> {
         match self {
             Self::Entry(entry) => EntryReader::new(entry).ok()?.command(number),
@@ -57,35 +56,35 @@ impl Sent {
     }
 }
 
-/// Time between two looks at whether a leader can be reached.
+/// Interval between checks that the leader is reachable.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// How long others are asked who leads before it is looked again whether this node has a replica.
+/// Time spent asking peers for the leader before rechecking whether this node has a replica.
 const SEARCH: Duration = Duration::from_millis(250);
 
-/// How long a leader that is no longer one may take to answer.
+/// Time that a deposed leader is given to respond.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// A last resort: replication takes as long as the links need, and a lost connection or a new leader ends the wait earlier.
+/// A last resort: replication may be slow, and a lost connection or a new leader ends the wait earlier.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Who leads a group now.
+/// The location of a group's current leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leader {
     Here,
     There(u64),
-    /// Nobody, as far as is known here.
+    /// No reachable leader is known to this node.
     Nobody,
 }
 
-/// The way to whoever leads one group.
+/// The route to a group's current leader.
 pub(crate) struct Way {
     number: u32,
-    /// This node has a replica, now: it comes and goes while commands wait.
+    /// This node's replica. It can be added or removed while commands are queued.
     replica: ArcSwapOption<Group>,
     /// Set together with the replica.
     pub(crate) counters: ArcSwapOption<super::Counters>,
-    /// There are other nodes.
+    /// `None` on a standalone node.
     peers: Option<Arc<Peers>>,
 }
 
@@ -99,7 +98,7 @@ impl Way {
         })
     }
 
-    /// The group's.
+    /// Returns the group number.
     pub(super) fn number(&self) -> u32 {
         self.number
     }
@@ -112,7 +111,7 @@ impl Way {
         self.replica.load_full()
     }
 
-    /// This node has a replica from now on, or none any more. What is on its way already goes on as it began.
+    /// Sets or clears the local replica. Commands already in flight are unaffected.
     pub(crate) fn set_replica(&self, replica: Option<Arc<Group>>) {
         self.replica.store(replica);
     }
@@ -128,26 +127,26 @@ impl Way {
         let role = role.borrow();
         match role.leader {
             _ if role.leads => Leader::Here,
-            // One that can not be reached is gone, and nobody has been elected yet.
+            // An unreachable leader counts as none until a successor is elected.
             Some(node) if node != peers.node_id() && peers.is_connected(node) => Leader::There(node),
-            // A replica that is new has heard of nobody; others have.
+            // A new replica has not heard from a leader yet, but peers may know one.
             None if role.term == 0 => self.leader_elsewhere(),
             _ => Leader::Nobody,
         }
     }
 
-    /// Who leads, as others said.
+    /// Returns the leader as reported by peers.
     fn leader_elsewhere(&self) -> Leader {
         let known = self.peers.as_ref().and_then(|peers| peers.leader_of(self.number));
         known.map_or(Leader::Nobody, Leader::There)
     }
 
-    /// The term of the group as this node knows it; 0: it has no replica.
+    /// Returns the group's term as known locally, or 0 without a replica.
     pub(crate) fn term(&self) -> u64 {
         self.replica().map_or(0, |replica| replica.role().borrow().term)
     }
 
-    /// The term in which `leader` leads; `None`: that is not known here, or not true any more.
+    /// Returns the term in which `leader` leads, or `None` if it is unknown or that node no longer leads.
     pub(crate) fn term_of(&self, leader: Leader) -> Option<u64> {
         let role = self.replica().map(|replica| *replica.role().borrow());
         let role = role.filter(|role| role.term > 0);
@@ -159,10 +158,10 @@ impl Way {
         }
     }
 
-    /// Returns when this node leads; the term in which it does. `None`: the group has ended.
+    /// Waits until this node leads, and returns the term. Returns `None` if the group has stopped.
     pub(crate) async fn lead(&self) -> Option<u64> {
         if self.peers.is_none() {
-            // Also where nothing can be written: what is there is shown.
+            // A standalone node leads even if it cannot write, so that stored data stays readable.
             return Some(self.term());
         }
         let mut role = self.replica()?.role();
@@ -170,23 +169,23 @@ impl Way {
         Some(role.term)
     }
 
-    /// Returns when this node does not lead in `term` any more.
+    /// Waits until this node no longer leads in `term`.
     pub(crate) async fn lost(&self, term: u64) {
         if self.peers.is_none() {
             return std::future::pending().await;
         }
         let Some(replica) = self.replica() else { return };
         let mut role = replica.role();
-        // An error means that the group has ended.
+        // An error means that the group has stopped.
         let _ = role.wait_for(|role| !role.leads || role.term != term).await;
     }
 
-    /// This node leads at this moment, whatever it was told last: it may have stood still since.
+    /// Checks leadership at this instant. The last role notification may be stale if the process was suspended.
     pub(crate) fn leads_now(&self) -> bool {
         self.peers.is_none() || self.replica().is_some_and(|replica| replica.is_leader())
     }
 
-    /// Returns when somebody leads.
+    /// Waits until the group has a reachable leader.
     #[crate::boxed]
     pub(crate) async fn wait_for_leader(&self) {
         while self.leader() == Leader::Nobody {
@@ -199,13 +198,13 @@ impl Way {
                     if self.leader() != Leader::Nobody {
                         return;
                     }
-                    // A connection that is there again changes no role.
+                    // Poll as well: reconnecting to the leader does not change the role.
                     tokio::select! {
                         changed = role.changed() => if changed.is_err() { return },
                         () = tokio::time::sleep(LOOK) => {}
                     }
                 }
-                // Meanwhile this node may get a replica, or hear of somebody.
+                // Bounded, because this node may gain a replica or learn of a leader meanwhile.
                 (None, Some(peers)) => {
                     let found = peers.find_leader(self.number);
                     let _ = tokio::time::timeout(SEARCH, found).await;
@@ -215,14 +214,14 @@ impl Way {
         }
     }
 
-    /// Why nothing should be proposed that makes the store larger.
+    /// Returns the storage error if proposals that grow the store must be refused.
     pub(super) fn is_full(&self) -> Option<StorageError> {
         self.replica()?.is_full()
     }
 
-    /// Appends an entry to the group's log, which this node leads.
+    /// Proposes an entry to the local replica, which must be the leader.
     pub(super) fn propose(&self, entry: Bytes) -> (Flight, Sent) {
-        // A lone node refuses nothing that could be proposed again, and its log takes over the buffer that nobody else holds.
+        // A standalone node never retries an entry. Keeping no reference lets the log take over the buffer.
         let sent = match self.peers {
             Some(_) => Sent::Entry(entry.clone()),
             None => Sent::Nothing,
@@ -248,7 +247,7 @@ impl Way {
         (flight, sent)
     }
 
-    /// Has the node that leads the group propose commands.
+    /// Forwards commands for the leader to propose.
     pub(super) fn forward(
         &self,
         to: u64,
@@ -280,7 +279,7 @@ impl Way {
         Box::pin(async move {
             let answered = tokio::select! {
                 answered = asked => answered,
-                // A leader that is paused or cut off is not waited for: what follows goes to the next one.
+                // Stop waiting for a suspended or partitioned leader, so that later commands can go to its successor.
                 () = superseded(replica, to) => Answered::Unknown,
             };
             match answered {
@@ -300,7 +299,7 @@ impl Way {
     }
 }
 
-/// Returns when this node has known another leader than `node` for a while.
+/// Completes a grace period after this node learns of a leader other than `node`.
 async fn superseded(replica: Option<Arc<Group>>, node: u64) {
     let other = async {
         let mut role = replica.as_ref()?.role();
@@ -309,12 +308,12 @@ async fn superseded(replica: Option<Arc<Group>>, node: u64) {
     };
     match other.await {
         Some(()) => tokio::time::sleep(GRACE).await,
-        // Nobody can say: the answer comes, or its time is over.
+        // Without a running replica, only the response or its timeout ends the wait.
         None => std::future::pending().await,
     }
 }
 
-/// What to answer when nothing was appended; `None`: it is not known whether something was.
+/// Converts a failed proposal into the caller's error. Returns `None` if the entry may have been appended.
 pub(crate) fn refusal(error: &ProposeError) -> Option<Error> {
     match error {
         ProposeError::Unknown => None,

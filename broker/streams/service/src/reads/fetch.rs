@@ -1,4 +1,4 @@
-//! Reading records whole, as they were stored: for who keeps positions of its own, and takes many messages at once.
+//! Reads whole records as stored, for clients that track their own offsets and fetch in bulk.
 
 use bytes::Bytes;
 use mainstem_record::Origin;
@@ -12,26 +12,25 @@ use crate::replicas::lane::Read;
 use crate::unpack::{Found, find};
 use crate::{Streams, from_storage};
 
-/// Records that are looked up at once.
+/// Maximum records per fetch.
 const MOST: usize = 1024;
 
-/// What is read before it is asked for, at most: a small part of the log's cache.
+/// Maximum read-ahead: a small fraction of the log cache.
 const AHEAD_BYTES: u64 = 1 << 20;
 
-/// A record, as it was stored. Its parts are slices of the log's entry.
+/// A record as stored. Its buffers are slices of the log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// The sequences that it takes.
+    /// Start of the record's sequence range, which ends at `last_seq` inclusive.
     pub first_seq: u64,
     pub last_seq: u64,
-    /// When it was stored, nanoseconds since the Unix epoch.
+    /// Time of storage, in nanoseconds since the Unix epoch.
     pub timestamp_ns: u64,
-    /// Those of its sequences whose messages were removed, in order: nobody is to see them again.
+    /// The record's deleted sequences, ascending. Readers must skip them.
     pub gone: Vec<u64>,
     pub kept: Kept,
 }
 
-/// What a record holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kept {
     Message {
@@ -39,7 +38,7 @@ pub enum Kept {
         headers: Bytes,
         payload: Bytes,
     },
-    /// Many messages, as their origin wrote them.
+    /// A batch of messages in the encoding of the frontend that wrote it.
     Batch {
         origin: Origin,
         subject: Bytes,
@@ -47,27 +46,27 @@ pub enum Kept {
     },
 }
 
-/// Where a stream begins and ends, and what it holds.
+/// A stream's sequence bounds and size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ends {
-    /// Who reads from here on has missed nothing. It is the next one, where all was removed.
+    /// The lowest sequence from which a reader misses nothing. It is `last_seq + 1` if everything was removed.
     pub start_seq: u64,
-    /// The last one before any message of an open transaction.
+    /// The last sequence before the first message of any open transaction.
     pub stable_seq: u64,
     pub last_seq: u64,
     pub msgs: u64,
     pub bytes: u64,
 }
 
-/// Waits for a stream to grow, as far as this node's replica knows.
+/// Waits for new messages in the local replica of a stream.
 pub struct Growth(watch::Receiver<Height>);
 
 impl Streams {
-    /// Records from the one on that holds `from`, or the first behind it, from this node's replica as it is: at least one, if there
-    /// is one, and up to the one that makes it `bytes` in all, or fewer.
+    /// Reads records from the local replica without a barrier, starting with the one that contains or follows `from`. Returns at
+    /// least one if any exists, and stops at the latest once they total `bytes`.
     ///
     /// # Errors
-    /// [`Error::StreamNotFound`]. [`Error::NotAvailable`]: this node has no whole replica.
+    /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if this node has no complete replica.
     #[crate::boxed]
     pub async fn fetch(
         &self,
@@ -89,26 +88,26 @@ impl Streams {
             let indexes = spans.iter().map(|span| span.position.index).collect();
             let entries = lane.many_entries(indexes).await?;
             let found = fetched(spans, &entries)?;
-            // What was removed between looking and reading is not there when it is looked again.
+            // Otherwise the records were removed between lookup and read, so look up again.
             if !found.is_empty() {
                 return Ok(found);
             }
         }
-        // To say that there are none would have the reader pass over them.
+        // An empty result would make the reader skip the remaining records.
         Err(Error::NotAvailable)
     }
 
-    /// Brings what such a [`fetch`](Streams::fetch) will need into the log's cache, unless others read the disk: they would push it out
-    /// again.
+    /// Loads the entries for such a [`fetch`](Streams::fetch) into the log cache. Does nothing during other disk reads, which
+    /// would evict them.
     pub async fn read_ahead(&self, account: &str, stream: &str, from: u64, bytes: u64) {
         let located = self.locate_whole(account, stream);
         if located.is_ok_and(|(_, lane)| lane.readers.are_idle()) {
-            // Who asks for it is told what is wrong.
+            // The actual fetch reports any error.
             let _ = self.fetch(account, stream, from, bytes.min(AHEAD_BYTES)).await;
         }
     }
 
-    /// Decompresses a large batch off the async threads. A node does so for one batch at a time.
+    /// Decompresses a large batch on a reader thread. At most a quarter of those threads do so at once.
     ///
     /// # Errors
     /// The node is stopping or overloaded.
@@ -119,7 +118,7 @@ impl Streams {
         self.readers.decompress(work).await
     }
 
-    /// What this node's replica has of a stream.
+    /// Returns a stream's bounds in the local replica.
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
@@ -138,7 +137,7 @@ impl Streams {
         lane.machine.with(ends).ok_or(Error::NotAvailable)
     }
 
-    /// The first message that was stored at or after a time; the next one, if there is none.
+    /// Returns the first sequence stored at or after `at_ns`, or the next one to be assigned if there is none.
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
@@ -148,7 +147,7 @@ impl Streams {
             .await
     }
 
-    /// Waits for a stream to grow. What is there already has to be looked up after this.
+    /// Starts watching a stream for new messages. Check for existing messages only after this call, or one may be missed.
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
@@ -162,18 +161,18 @@ impl Streams {
 }
 
 impl Growth {
-    /// Returns when the stream has come to this sequence, or comes no further here: it was deleted, or is elsewhere. Cancel safe.
+    /// Waits until the stream reaches `seq`, is deleted, or leaves this replica. Cancel safe.
     pub async fn reaches(&mut self, seq: u64) {
         let is_due = |height: &Height| match height {
             Height::At(last_seq) => *last_seq >= seq,
             Height::Ended => true,
         };
-        // Where nobody tells any more, nothing comes.
+        // An error means that the replica is gone.
         let _ = self.0.wait_for(is_due).await;
     }
 }
 
-/// The records that these entries hold, up to the first that was not read.
+/// Extracts the records from `entries`, stopping at the first whose entry was not read.
 fn fetched(spans: Vec<Span>, entries: &[Read]) -> Result<Vec<Fetched>, Error> {
     let mut entries = entries.iter().peekable();
     let mut all = Vec::with_capacity(spans.len());

@@ -1,7 +1,7 @@
-//! Telling those who follow streams of a replica that these have grown.
+//! Notifies readers when the high watermark (last sequence) of a stream advances.
 //!
-//! Whoever applies entries says no more than that something changed, and that only while somebody follows a stream. A task looks
-//! what it was, and wakes those concerned: however many they are, applying does not wait for them.
+//! Apply only signals that something changed, and only while some stream is watched. A separate task finds the changed streams
+//! and wakes their readers, so the cost of apply does not depend on their number.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -13,28 +13,28 @@ use tokio::sync::{mpsc, watch};
 use crate::command::StreamId;
 use crate::machine::GroupMachine;
 
-/// How far a stream has come here.
+/// A stream's high watermark in the local replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Height {
-    /// Its last sequence, or an earlier one.
+    /// The last sequence, possibly stale.
     At(u64),
-    /// Nothing comes here any more.
+    /// The stream gets no more messages in this replica.
     Ended,
 }
 
 type Followed = HashMap<StreamId, watch::Sender<Height>>;
 
-/// The streams of a replica that somebody follows.
+/// The high watermarks of a replica's watched streams.
 pub(crate) struct Heights {
-    /// How many they are.
+    /// Number of watched streams.
     count: AtomicUsize,
-    /// `None`: this node gives the replica up.
+    /// `None` once the replica is closed.
     followed: Mutex<Option<Followed>>,
-    /// Holds one word at most: who hears it looks at all that changed before.
+    /// Has capacity 1, since one signal covers all earlier changes.
     changed: mpsc::Sender<()>,
 }
 
-/// Hears of changes.
+/// The task that publishes high watermarks after each change signal.
 pub(crate) struct Listener(mpsc::Receiver<()>);
 
 impl Heights {
@@ -48,17 +48,17 @@ impl Heights {
         (Arc::new(heights), Listener(listener))
     }
 
-    /// An entry was applied. Called with the machine's lock free, after it was held for that.
+    /// Signals that an entry was applied. Called after apply has released the machine's lock.
     pub(crate) fn changed(&self) {
-        // Who follows a stream is counted before looking at the state, under the machine's lock. Either that look sees the entry,
-        // or the lock was taken for the entry after it, and the count is seen here.
+        // A watcher is counted before it reads the state under the machine's lock. So either that read sees the entry, or apply
+        // took the lock later and sees the count here.
         if self.count.load(Ordering::Relaxed) > 0 {
-            // Where a word waits already, whoever hears it has not looked yet.
+            // A full channel means that a pending signal will cover this change too.
             let _ = self.changed.try_send(());
         }
     }
 
-    /// Follows a stream. What was applied before has to be looked up after this. `None`: nothing comes here any more.
+    /// Starts watching a stream. Read its current state only after this call. Returns `None` if the replica is closed.
     pub(crate) fn follow(&self, stream: StreamId) -> Option<watch::Receiver<Height>> {
         let mut followed = self.lock();
         let streams = followed.as_mut()?;
@@ -70,7 +70,7 @@ impl Heights {
         Some(height)
     }
 
-    /// The stream is in another group from now on.
+    /// Ends the watches on a stream that has moved to another group.
     pub(crate) fn end(&self, stream: StreamId) {
         let ended = self.lock().as_mut().and_then(|streams| streams.remove(&stream));
         if let Some(sender) = ended {
@@ -78,7 +78,7 @@ impl Heights {
         }
     }
 
-    /// Nothing is applied any more.
+    /// Ends all watches, because the replica is closing.
     pub(crate) fn close(&self) {
         let ended = self.lock().take();
         for sender in ended.into_iter().flatten().map(|(_, sender)| sender) {
@@ -86,7 +86,7 @@ impl Heights {
         }
     }
 
-    /// Wakes those whose streams have changed.
+    /// Wakes the watchers of streams whose high watermark has changed.
     fn tell(&self, machine: &GroupMachine) {
         let mut followed = self.lock();
         let Some(streams) = followed.as_mut() else { return };
@@ -110,7 +110,7 @@ impl Heights {
 }
 
 impl Listener {
-    /// Tells those who follow streams of the machine, until that is gone.
+    /// Runs until the replica is dropped.
     pub(crate) async fn run(mut self, heights: Weak<Heights>, machine: Weak<GroupMachine>) {
         while self.0.recv().await.is_some() {
             let (Some(heights), Some(machine)) = (heights.upgrade(), machine.upgrade()) else {

@@ -1,4 +1,4 @@
-//! Reading single messages, and many at once, a piece after the other.
+//! Direct gets: single messages, and batches that are read piece by piece.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::replicas::lane::{Lane, Loaded};
 use crate::types::{GetBatch, GetMessage, StoredMessage};
 use crate::{Streams, from_storage};
 
-/// Messages of one piece at most, and accounted bytes from which on a piece is full.
+/// A piece of a batch ends at this many messages, or once it has this many accounted bytes.
 const PIECE: usize = 256;
 const PIECE_BYTES: usize = 512 << 10;
 
-/// Subjects that are looked at without a pause: about a millisecond.
+/// Subjects scanned before yielding, which takes about a millisecond.
 const SUBJECTS_A_LOOK: usize = 2048;
 
-/// How often a message is looked up again that was removed between looking and reading.
+/// Lookup attempts for a message that is removed between lookup and read.
 pub(crate) const LOOKS: usize = 3;
 
 impl Streams {
@@ -33,7 +33,7 @@ impl Streams {
         read_message(&placed, &lane, &get).await
     }
 
-    /// The same from this node's replica as it is: [`catch_up`](Streams::catch_up) goes before it.
+    /// Reads a message from the local replica without a barrier. Call [`catch_up`](Streams::catch_up) first.
     pub async fn get_message_here(
         &self,
         account: &str,
@@ -44,7 +44,8 @@ impl Streams {
         read_message(&placed, &lane, get).await
     }
 
-    /// The stream's place and its lane, where all of it has arrived.
+    /// Like [`locate`](Self::locate), but fails unless the local replica has the complete stream, which it may lack during a
+    /// move.
     pub(crate) fn locate_whole(
         &self,
         account: &str,
@@ -58,7 +59,7 @@ impl Streams {
         }
     }
 
-    /// Several messages, read as they are asked for.
+    /// Starts a batch get, whose messages are read on demand.
     #[crate::boxed]
     pub async fn get_batch(&self, account: &str, stream: &str, get: &GetBatch) -> Result<Batch, Error> {
         let (placed, lane) = self.locate_whole(account, stream)?;
@@ -105,38 +106,38 @@ fn filters<'a>(subjects: impl Iterator<Item = &'a str>) -> Filters {
     Filters::new(subjects)
 }
 
-/// A batch that is being read. Between two pieces others have their turn: what is removed meanwhile is left out, and what
-/// comes meanwhile is not in it.
+/// A batch get in progress. The stream can change between pieces: messages removed meanwhile are skipped, and new ones are not
+/// included.
 pub struct Batch {
     lane: Arc<Lane>,
     stream: StreamId,
     filters: Filters,
-    /// Messages that are known and not read yet.
+    /// Positions that were looked up but not read yet.
     known: std::vec::IntoIter<Position>,
-    /// More of them are looked for from here on, up to the stream's last message when the batch began.
+    /// The next sequence to search from. The search stops at `end`, the stable sequence when the batch began.
     next: u64,
     end: u64,
-    /// What was not looked at yet begins here.
+    /// The first sequence that has not been read.
     unread: u64,
     /// A message was skipped that the stream still has, but this replica's log lacks.
     pub(crate) has_gap: bool,
     multi_last: bool,
     messages_left: usize,
     bytes_left: usize,
-    /// Messages that match behind the last one that was read.
+    /// Number of matching messages after the last one read.
     pending: u64,
     last_seq: u64,
     up_to_seq: u64,
 }
 
-/// What is said at the end of a batch.
+/// The trailer of a batch get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchEnd {
-    /// Messages that match and are not in the batch.
+    /// Number of matching messages that are not in the batch.
     pub pending: u64,
     /// Last sequence of the batch.
     pub last_seq: u64,
-    /// The sequence up to which `multi_last` looked.
+    /// The upper sequence bound of a `multi_last` request.
     pub up_to_seq: u64,
 }
 
@@ -187,7 +188,7 @@ impl Batch {
                 let first_seq = view.stream(self.stream).map_or(1, |stream| stream.first_seq);
                 match view.seq_at_time(self.stream, up_to_ns).map_err(from_storage)? {
                     seq if seq > first_seq => seq - 1,
-                    // Nothing was there yet.
+                    // The stream had no messages at that time.
                     _ => return Ok(()),
                 }
             }
@@ -206,12 +207,12 @@ impl Batch {
         Ok(())
     }
 
-    /// It is about the last messages of nobody knows how many subjects: to look for them at once would hold up the group.
+    /// Whether the request is for the last messages of an unbounded number of subjects. One scan for them would block the group.
     fn takes_steps(&self, get: &GetBatch) -> bool {
         get.multi_last && get.max_subjects == 0 && !self.filters.are_literal()
     }
 
-    /// The same for any number of subjects.
+    /// Finds the last message of every matching subject, yielding between steps.
     async fn find_last_of_all(&mut self, from_seq: u64) -> Result<(), Error> {
         let (stream, up_to, filters) = (self.stream, self.up_to_seq, &self.filters);
         let (mut all, mut next) = (Vec::new(), None);
@@ -236,7 +237,7 @@ impl Batch {
         Ok(())
     }
 
-    /// The next messages; none: this was all. Whoever stops waiting for them loses them.
+    /// Returns the next messages, or none at the end of the batch. Not cancel safe: dropping the future loses messages.
     #[crate::boxed]
     pub async fn read(&mut self) -> Result<Vec<StoredMessage>, Error> {
         let mut messages = Vec::new();
@@ -271,7 +272,7 @@ impl Batch {
         Ok(messages)
     }
 
-    /// A message of the batch, with where it stands in it.
+    /// Counts a message against the batch's limits, and fills in its `pending` and `last_seq`.
     fn count(&mut self, mut message: StoredMessage) -> StoredMessage {
         message.pending = self.pending;
         message.last_seq = self.last_seq;
@@ -282,7 +283,7 @@ impl Batch {
         message
     }
 
-    /// Messages to be read together; none: there are no more.
+    /// Returns the positions to read next, or none at the end.
     async fn piece(&mut self) -> Result<Vec<Position>, Error> {
         match self.next > self.end {
             true => self.known_piece().await,
@@ -290,7 +291,7 @@ impl Batch {
         }
     }
 
-    /// Messages that are known, as far as they are still there.
+    /// Takes the next positions from `known`, skipping removed messages.
     async fn known_piece(&mut self) -> Result<Vec<Position>, Error> {
         loop {
             let count = fitting(self.known.as_slice(), self.messages_left.min(PIECE));
@@ -330,13 +331,13 @@ impl Batch {
         Ok(found)
     }
 
-    /// Messages that matched when the batch began are not read yet, or were removed before they were.
+    /// Whether some messages that matched at the start are still unread, or were removed before being read.
     #[must_use]
     pub fn lacks_some(&self) -> bool {
         self.pending > 0
     }
 
-    /// What to say behind the last message.
+    /// Returns the trailer that follows the last message.
     #[crate::boxed]
     pub async fn end(&self) -> Result<BatchEnd, Error> {
         let mut pending = self.pending;
@@ -357,7 +358,7 @@ impl Batch {
     }
 }
 
-/// How many of these messages make a piece.
+/// Returns how many of these messages fit in one piece.
 fn fitting(positions: &[Position], most: usize) -> usize {
     let mut bytes = 0;
     let is_room = |position: &&Position| {
@@ -368,7 +369,7 @@ fn fitting(positions: &[Position], most: usize) -> usize {
     positions.iter().take(most).take_while(is_room).count()
 }
 
-/// A limit of a request, where 0 is none.
+/// Converts a request's limit, in which 0 means unlimited.
 fn limit(wanted: usize) -> usize {
     match wanted {
         0 => usize::MAX,

@@ -15,21 +15,21 @@ const CANDIDATES: usize = 256;
 /// A position in delivery order. The default is the head of the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeekCursor {
-    /// Priorities already read, from the highest.
+    /// Number of priorities already read, from the highest.
     pub rank: usize,
     pub seq: u64,
 }
 
 #[derive(Debug, Default)]
 pub struct PeekPage {
-    /// Each with whether its next delivery would be a redelivery. A page before the end may be empty.
+    /// Each message, with whether its next delivery would be a redelivery. May be empty even before the end.
     pub messages: Vec<(StoredMessage, bool)>,
     /// `None` at the end of the queue.
     pub next: Option<PeekCursor>,
 }
 
 impl Streams {
-    /// At most `limit` ready messages from `from` on, and about 512 KiB. Only the queue's leader can answer.
+    /// Returns up to `limit` ready messages, or about 512 KiB, starting at `from`. Only the queue's leader can answer.
     #[crate::boxed]
     pub async fn peek(
         &self,
@@ -68,7 +68,7 @@ impl Streams {
                 .chain(max_age_ns);
             limits.any(|life_ns| now_ns.saturating_sub(message.timestamp_ns) >= life_ns)
         };
-        // The lowest rank has no filter, so it finds the higher ones again.
+        // The lowest priority has no filter, so it also matches the messages of higher ones.
         let is_repeated = |message: &StoredMessage| {
             rank == urgent.len() && urgent.iter().any(|subject| subject.as_bytes() == message.subject)
         };
@@ -90,7 +90,7 @@ impl Streams {
     }
 }
 
-/// The next stored messages of the first rank that has any, with that rank.
+/// Returns the next stored messages of the highest remaining priority that has any, with that priority's rank.
 async fn candidates(
     lane: &Lane,
     stream: StreamId,

@@ -1,4 +1,4 @@
-//! What of a stream is too much for a reader that is behind.
+//! Finds the messages that a lagging reader must skip to stay within a byte limit.
 
 use crate::command::StreamId;
 use crate::error::Error;
@@ -7,12 +7,12 @@ use crate::matching::Filters;
 use crate::replicas::lane::Lane;
 use crate::{Streams, from_storage};
 
-/// Messages that are looked up at once.
+/// Messages looked up per step.
 const MOST: usize = 1024;
 
 impl Streams {
-    /// Of the messages from `from` on that match: where those last ones begin that take `max_bytes` at most, and how many stand
-    /// before them. No message is read for it.
+    /// Finds the newest matching messages from `from` on that total at most `max_bytes`. Returns the sequence at which they
+    /// start, and the number of older matches. No payloads are read.
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).

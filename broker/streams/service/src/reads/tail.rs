@@ -1,4 +1,4 @@
-//! Reading a stream as it grows, from this node's own replica.
+//! Follows a stream in the local replica, without a consumer.
 
 use std::sync::{Arc, Weak};
 
@@ -15,31 +15,31 @@ use crate::replicas::lane::{Lane, Loaded};
 use crate::types::StoredMessage;
 use crate::{Streams, from_storage};
 
-/// Messages that are looked up at once: about those of a full entry.
+/// Maximum messages per lookup: about one full entry's worth.
 const MOST: usize = 1024;
 
-/// A stream that is read as it grows. Many may read the same one, each at its own pace.
+/// A cursor that reads a stream and waits for new messages. Any number can follow the same stream independently.
 ///
-/// Where this node leads the stream's group, a message comes when its publisher is answered. Other replicas hear that an entry is
-/// committed with the next one, or else 2 ms later: 3 to 4 ms behind the leader in all, on one machine. What has to be read there
-/// at once, once it was acknowledged, needs [`catch_up`](Streams::catch_up) first.
+/// On the leader, a message is readable when its publisher is acknowledged. Followers learn of a commit with the next entry or
+/// after 2 ms, which puts them 3 to 4 ms behind on one host. To read an acknowledged write on a follower at once, call
+/// [`catch_up`](Streams::catch_up) first.
 pub struct Tail {
-    /// Gone when this node has given its replica up. Who forgets to drop a tail keeps no store open.
+    /// Weak, so that a forgotten tail does not keep a retired replica or its store open.
     lane: Weak<Lane>,
     meta: Weak<MetaMachine>,
     stream: StreamId,
     height: watch::Receiver<Height>,
     filters: Arc<Filters>,
     next_seq: u64,
-    /// The last sequence of the stream at the last look. A transaction that is waited for ends with a later one.
+    /// The stream's last sequence at the last lookup. An open transaction ends only with a later sequence.
     seen_seq: u64,
 }
 
 impl Streams {
-    /// Reads the stream from `seq` on, from this node's replica, and waits for more at its end.
+    /// Starts following the local replica of a stream at `seq`.
     ///
     /// # Errors
-    /// [`Error::StreamNotFound`]. [`Error::NotAvailable`]: this node has no whole replica.
+    /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if this node has no complete replica.
     pub fn tail(&self, account: &str, stream: &str, seq: u64) -> Result<Tail, Error> {
         let (placed, lane) = self.locate_whole(account, stream)?;
         let height = lane.heights.follow(placed.id).ok_or(Error::NotAvailable)?;
@@ -56,7 +56,7 @@ impl Streams {
 }
 
 impl Tail {
-    /// Leaves out the messages that do not match.
+    /// Restricts the tail to messages that match `filters`.
     #[must_use]
     pub fn matching(self, filters: Arc<Filters>) -> Self {
         Self { filters, ..self }
@@ -82,13 +82,14 @@ impl Tail {
         self.next_or_past(most, 0).await
     }
 
-    /// The next messages, at least one, at most `most` and about 512 KiB, in order; waits until there are some. Removed ones are
-    /// left out. Cancel safe.
+    /// Waits for the next messages, and returns between one and `limit` of them, up to about 512 KiB. Removed messages are
+    /// skipped. Cancel safe.
     ///
     /// # Errors
-    /// [`Error::NotAvailable`]: the stream has left this replica (it moved, the replica was given up, the node stops): begin anew
-    /// at [`position`](Tail::position). [`Error::StreamNotFound`]: it was deleted. [`Error::TooManyRequests`]: too many wait for old
-    /// messages; it can be called again.
+    /// - [`Error::NotAvailable`]: the stream moved, the replica was retired, or the node is stopping. Start a new tail at
+    ///   [`position`](Tail::position).
+    /// - [`Error::StreamNotFound`]: the stream was deleted.
+    /// - [`Error::TooManyRequests`]: too many disk reads are queued. The call can be retried.
     pub async fn next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
         self.next_or_past(most, u64::MAX).await
     }
@@ -104,7 +105,7 @@ impl Tail {
                 if self.next_seq > seq {
                     return Ok(Vec::new());
                 }
-                // Who waits keeps no replica that is given up.
+                // Do not keep the replica alive while waiting.
                 drop(lane);
                 self.grown().await?;
                 continue;
@@ -125,7 +126,7 @@ impl Tail {
             if self.next_seq > before {
                 continue;
             }
-            // It was removed since the look, which the next one sees; or the log is being replaced by another replica's.
+            // Either the message was removed since the lookup, which the next one will see, or a snapshot is replacing the log.
             tries += 1;
             if tries == LOOKS {
                 return Err(Error::NotAvailable);
@@ -133,12 +134,12 @@ impl Tail {
         }
     }
 
-    /// Where it goes on: every message below it has been given or is gone.
+    /// Returns the next sequence to read. Every earlier message has been returned or skipped.
     pub fn position(&self) -> u64 {
         self.next_seq
     }
 
-    /// The last sequence that the replica has applied now. Where there is none any more, the last one that was read.
+    /// Returns the replica's last applied sequence, or the last one read if the replica is gone.
     pub fn last_seq(&self) -> u64 {
         let last_seq = |lane: Arc<Lane>| {
             let state = |view: &mut View| view.stream(self.stream).map(|stream| stream.last_seq);
@@ -154,7 +155,7 @@ impl Tail {
         lane.ok_or_else(|| self.why_ended())
     }
 
-    /// Where the next messages are; none: there are no more yet.
+    /// Looks up the positions of the next messages. The result is empty at the end of the stream.
     async fn find(&mut self, lane: &Lane, most: usize) -> Result<Vec<Position>, Error> {
         let (stream, from, filters) = (self.stream, self.next_seq, &*self.filters);
         let look = |view: &mut View| {
@@ -176,7 +177,7 @@ impl Tail {
         Ok(found)
     }
 
-    /// Returns when there may be a message to read.
+    /// Waits until there may be a message to read.
     async fn grown(&mut self) -> Result<(), Error> {
         let next_seq = self.next_seq.max(self.seen_seq + 1);
         let is_due = |height: &Height| match height {
@@ -190,7 +191,7 @@ impl Tail {
         }
     }
 
-    /// A name goes before what it names.
+    /// Distinguishes deletion from a move or shutdown. A stream's metadata record is deleted before its data.
     fn why_ended(&self) -> Error {
         let is_gone = |meta: Arc<MetaMachine>| meta.with(|names| names.get(self.stream).is_none());
         match self.meta.upgrade().is_some_and(is_gone) {

@@ -11,7 +11,7 @@ use crate::api::inquiries::consumers_of;
 use crate::outlet::ClusterEvent;
 use crate::types::ClusterInfo;
 
-/// The problems that were announced and still last.
+/// Problems that have been announced and are not yet resolved.
 #[derive(Default)]
 pub(crate) struct Alarms {
     is_disk_full: bool,
@@ -63,7 +63,7 @@ impl Streams {
         });
     }
 
-    /// A new stream or consumer joins a group that has its leader already.
+    /// Announces the leader of a new stream or consumer. Its group already has one, so no election would announce it.
     pub(crate) fn announce_first_leader(&self, account: &str, stream: &str, consumer: Option<&str>) {
         if let Some(stream) = &self.registry.find(account, stream)
             && let Some(group) = &self.replicated_group(stream.group(), true)

@@ -1,4 +1,4 @@
-//! Freeing space, on a thread of its own.
+//! The thread that reclaims log segments.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -12,19 +12,19 @@ use mainstem_storage::{GroupId, LogStore, Pin, StateStore, StorageError};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// What the thread works with.
+/// The cleaner thread's inputs.
 pub(crate) struct Parts {
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) state: Arc<dyn StateStore>,
-    /// The groups that there are now.
+    /// Returns the current groups.
     pub(crate) groups: Box<dyn Fn() -> Vec<Arc<Group>> + Send>,
     pub(crate) every: Duration,
 }
 
-/// Groups that have stopped, and what keeps all that their rows may need.
+/// Failed groups, each with a pin on the log data that its rows may still refer to.
 type Failed = BTreeMap<GroupId, Pin>;
 
-/// The running thread.
+/// Handle to the cleaner thread.
 pub(crate) struct Cleaner {
     stop: SyncSender<()>,
     ended: oneshot::Receiver<()>,
@@ -32,7 +32,7 @@ pub(crate) struct Cleaner {
 }
 
 impl Cleaner {
-    /// Starts it. `runtime` is where groups are asked.
+    /// Starts the thread. It runs group checkpoints on `runtime`.
     pub(crate) fn start(parts: Parts, runtime: Handle) -> std::io::Result<Self> {
         let (stop, stopped) = sync_channel(1);
         let (end, ended) = oneshot::channel();
@@ -46,7 +46,7 @@ impl Cleaner {
                     interval = parts.interval(&mut applied);
                 }
                 drop(parts);
-                // Nobody waits where the service was dropped.
+                // The receiver is gone if the service was dropped.
                 let _ = end.send(());
             })?;
         Ok(Self {
@@ -56,7 +56,7 @@ impl Cleaner {
         })
     }
 
-    /// Ends it after what it is at.
+    /// Stops the thread after its current pass.
     pub(crate) async fn stop(self) {
         drop(self.stop);
         let _ = self.ended.await;
@@ -95,7 +95,7 @@ impl Parts {
         }
     }
 
-    /// The rows of a group that has stopped stay as they are. It must not keep the others from being cleaned.
+    /// Pins the log of each failed group. Such a group cannot checkpoint, which must not block cleaning for the others.
     fn keep_failed(&self, failed: &mut Failed) -> Result<(), StorageError> {
         let mut now = (self.groups)();
         now.retain(|group| group.failure().is_some());
@@ -110,7 +110,7 @@ impl Parts {
 
     fn checkpoint(&self, runtime: &Handle, failed: &Failed) -> Result<(), StorageError> {
         for group in (self.groups)() {
-            // One that stopped just now is kept from the next time on.
+            // A group that has only just failed has no pin yet, so it is skipped only from the next pass on.
             if group.failure().is_none() || !failed.contains_key(&group.id()) {
                 runtime.block_on(group.checkpoint())?;
             }

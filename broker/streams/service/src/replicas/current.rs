@@ -1,4 +1,4 @@
-//! Whether this node has what it missed while it was away.
+//! Waits until this node has caught up after a start.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,23 +9,22 @@ use tokio::time::Instant;
 
 use crate::Streams;
 
-/// Time between two looks.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// So long nothing more arrives before groups that nobody leads are given up: longer than it takes to take a new replica in.
+/// Time without progress after which leaderless groups are no longer waited for. It is longer than adding a new replica takes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Streams {
-    /// Returns when this node is part of its cluster, and has applied all that was acknowledged, before this was called, in the
-    /// groups that it is a member of; at once where it is alone.
+    /// Waits until this node is a cluster member, and its groups have applied everything acknowledged before the call. Returns
+    /// at once on a standalone node.
     ///
-    /// Without a majority of the cluster it waits. Groups alone that have lost theirs, or memory that waits for a node that is
-    /// gone, keep it for a while only: other streams can be used.
+    /// It waits indefinitely for a metadata quorum. Leaderless data groups, such as a memory group that waits for a lost node,
+    /// delay it for a limited time only, since other streams are usable.
     pub async fn until_current(&self) {
         if self.peers.is_none() {
             return;
         }
-        // Which groups there are, and who belongs to them, stands with the names.
+        // The metadata must be current first: it lists the groups and their members.
         while self.meta_group.read_barrier().await.is_err() || !self.is_known() {
             tokio::time::sleep(LOOK).await;
         }
@@ -56,12 +55,12 @@ impl Streams {
     async fn reads_all_of(&self, group: u32) -> Result<(), ReadError> {
         match self.lanes.get(group) {
             Some(lane) => lane.group.read_barrier().await,
-            // A node that begins anew has no replica yet of what it is to hold again.
+            // A node that rejoined empty has not opened this replica yet.
             None => Err(ReadError::Behind),
         }
     }
 
-    /// The groups that this node is to have replicas of.
+    /// Returns the groups that have a replica assigned to this node.
     fn own_groups(&self) -> Vec<u32> {
         let own = self.node_id();
         let records = self.group_records().into_iter();

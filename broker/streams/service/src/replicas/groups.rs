@@ -10,25 +10,24 @@ use crate::meta::Placed;
 use crate::types::{InfoOptions, StreamInfo};
 use crate::{Place, Streams};
 
-/// A group of which this node has a replica.
+/// The status of a group with a replica on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupInfo {
-    /// 0: the group of names.
+    /// 0 is the metadata group.
     pub id: u32,
-    /// How it is kept, by how many, and its number: `R3F-17`.
+    /// Replica count, persistence mode and group number, as in `R3F-17`.
     pub name: Box<str>,
-    /// The node that leads; `None`: nobody, as far as is known here, or one that can not be reached.
+    /// `None` if no reachable leader is known.
     pub leader: Option<u64>,
     pub term: u64,
-    /// This node leads.
     pub leads: bool,
-    /// Indexes of the next entry: of the log, of what is committed, of what is applied.
+    /// The log, commit and apply positions. Each is the index of the next entry.
     pub last_index: u64,
     pub committed: u64,
     pub applied: u64,
-    /// It has been unable to commit for a while.
+    /// The group has been unable to commit for a while.
     pub is_stalled: bool,
-    /// This node among them.
+    /// Includes this node.
     pub members: Vec<Member>,
 }
 
@@ -36,17 +35,16 @@ pub struct GroupInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     pub node: u64,
-    /// Empty where it is not known yet.
+    /// Empty if not known yet.
     pub name: Box<str>,
-    /// It elects, and counts for a majority.
     pub is_voter: bool,
-    /// It is this node, or can be reached from here.
+    /// True for this node and for connected peers.
     pub is_connected: bool,
-    /// Committed entries that it does not have. `None`: this node does not lead, or has not heard of it.
+    /// Committed entries that the member lacks. `None` unless this node leads and has heard from it.
     pub lag: Option<u64>,
 }
 
-/// What a group holds.
+/// A group's stream count, and the accounts that own those streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupUse {
     pub streams: usize,
@@ -54,30 +52,28 @@ pub struct GroupUse {
 }
 
 impl Streams {
-    /// This node's number; 0: it is alone.
+    /// Returns this node's ID, or 0 if it is standalone.
     pub fn node(&self) -> u64 {
         self.node_id()
     }
 
-    /// This node is known to the cluster.
+    /// Whether the metadata lists this node as a member.
     pub fn is_known(&self) -> bool {
         let own = self.node_id();
         self.meta.with_members(|members| members.is_there(own))
     }
 
-    /// The groups of which this node has replicas, in the order of their numbers.
+    /// Returns the status of each group with a local replica, ordered by number.
     pub fn groups(&self) -> Vec<GroupInfo> {
         let data = self.lanes.all();
         let data = data.iter().map(|lane| self.group_info(&lane.group, lane.kept));
         std::iter::once(self.names_group()).chain(data).collect()
     }
 
-    /// The group of names.
     pub fn names_group(&self) -> GroupInfo {
         self.group_info(&self.meta_group, Kept::Synced)
     }
 
-    /// Which node answers for the names of streams.
     pub fn place_of_names(&self) -> Place {
         self.meta_way.leader().into()
     }
@@ -126,7 +122,7 @@ impl Streams {
         })
     }
 
-    /// What each group holds, by its number; those that hold nothing are left out.
+    /// Returns the usage of each group that holds streams, by group number.
     pub fn group_use(&self) -> BTreeMap<u32, GroupUse> {
         let mut all: BTreeMap<u32, GroupUse> = BTreeMap::new();
         self.meta.with(|names| {
@@ -141,7 +137,7 @@ impl Streams {
         all
     }
 
-    /// The streams of an account of which this node has replicas, as those say, in the order of their names.
+    /// Describes the account's streams that have a local replica, from local state and sorted by name.
     pub fn streams_here(&self, account: &str) -> Vec<StreamInfo> {
         let placed: Vec<Arc<Placed>> = self
             .meta
@@ -152,7 +148,7 @@ impl Streams {
     }
 }
 
-/// A group's name: how many replicas it has, how it is kept (in a file, later, in memory), and its number.
+/// Formats a group's name from its replica count, persistence mode (fsynced, async or memory) and number.
 pub(crate) fn name(id: u32, kept: Kept, replicas: usize) -> Box<str> {
     let kept = match kept {
         Kept::Synced => 'F',
@@ -162,7 +158,7 @@ pub(crate) fn name(id: u32, kept: Kept, replicas: usize) -> Box<str> {
     format!("R{replicas}{kept}-{id}").into()
 }
 
-/// Committed entries that each other replica does not have, where this node leads.
+/// Returns the number of committed entries that each other replica lacks. Only the leader knows these.
 pub(crate) fn lags(group: &Group) -> BTreeMap<u64, Option<u64>> {
     let metrics = group.metrics();
     let open = metrics.last_index.saturating_sub(metrics.committed);

@@ -1,4 +1,4 @@
-//! A data group with all that works for it.
+//! This node's replica of a data group, and reading messages from its log.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -20,19 +20,19 @@ use crate::reads::heights::Heights;
 use crate::types::StoredMessage;
 use crate::unpack::{Found, Unpacked, find};
 
-/// Entries of so many bytes are read together: messages keep the entries that they stand in.
+/// Size limit of one read. It counts whole entries, because a message keeps its entry in memory.
 const READ_BYTES: usize = 512 << 10;
 
-/// What one of several readers takes, about.
+/// Approximate bytes per thread in a parallel read.
 const SHARE_BYTES: u64 = 256 << 10;
 
-/// Readers that work for one request at most.
+/// Maximum reader threads per request.
 const SHARES: usize = 4;
 
-/// The group of names.
+/// The number of the metadata group.
 pub(crate) const META: u32 = 0;
 
-/// A data group of which this node has a replica.
+/// This node's replica of a data group, with its log, state machine and consumer engine.
 pub(crate) struct Lane {
     pub(crate) group: Arc<Group>,
     pub(crate) machine: Arc<GroupMachine>,
@@ -43,18 +43,17 @@ pub(crate) struct Lane {
     pub(crate) desk: Desk,
     pub(crate) kept: Kept,
     pub(crate) readers: Readers,
-    /// Those who follow streams.
     pub(crate) heights: Arc<Heights>,
-    /// When this node began to lead the group last, nanoseconds since the Unix epoch.
+    /// Time at which this node last became the leader, in nanoseconds since the Unix epoch.
     pub(crate) leads_since_ns: AtomicU64,
 }
 
-/// The way into a data group, wherever its replicas are: it stays the same when this node gets one, or gives it up, so that
-/// what is published keeps its order.
+/// A data group's input queues on this node. They outlive any local replica, so publishes stay in order when one is added or
+/// removed.
 pub(crate) struct Entrance {
     pub(crate) way: Arc<Way>,
     pub(crate) door: Arc<Door>,
-    /// Closed while this node has no replica: its consumers are at work elsewhere.
+    /// Closed while this node has no replica, since the consumers then run elsewhere.
     pub(crate) desk: Desk,
 }
 
@@ -63,17 +62,16 @@ impl Lane {
         self.group.id().0
     }
 
-    /// This node leads the group.
     pub(crate) fn leads(&self) -> bool {
         self.way.leader() == Leader::Here
     }
 
-    /// Looks at the state, and holds nobody up with what has to be read for that.
+    /// Queries the state machine without holding its lock during disk reads.
     pub(crate) async fn look<R>(&self, look: impl FnMut(&mut View) -> Result<R, Error>) -> Result<R, Error> {
         self.readers.look(&self.machine, look).await
     }
 
-    /// Reads a message. `None`: it is not there any more.
+    /// Reads one message. Returns `None` if it was removed or cannot be unpacked.
     pub(crate) async fn load_one(&self, position: &Position) -> Result<Option<StoredMessage>, Error> {
         match self.log.get_held(self.group.id(), position.index) {
             Ok(stored) => {
@@ -84,8 +82,8 @@ impl Lane {
         }
     }
 
-    /// Reads the first of these messages, at least one: it ends with the entries of [`READ_BYTES`], or where the disk has to be
-    /// read for the next one.
+    /// Reads a non-empty prefix of `positions`. It ends after [`MAX_READ_BYTES`] of entries, or where the next entry would need
+    /// a disk read.
     #[crate::boxed]
     pub(crate) async fn load(&self, positions: &[Position]) -> Result<Vec<Loaded>, Error> {
         let indexes = positions.iter().map(|position| position.index).collect();
@@ -109,7 +107,7 @@ impl Lane {
         Ok(messages)
     }
 
-    /// Reads the first of these entries, at least one, as [`load`](Lane::load) does.
+    /// Reads a non-empty prefix of the entries, with the limits of [`load`](Self::load).
     pub(super) async fn entries(&self, mut indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
         indexes.dedup();
         match self.held_entries(&indexes).map_err(from_storage)? {
@@ -118,9 +116,10 @@ impl Lane {
         }
     }
 
-    /// The same for who takes much at once: readers that have nothing else to do share the work, most of which is copying and checking.
+    /// Like [`entries`](Self::entries) for bulk reads. Idle reader threads share the work, which is mostly copying and
+    /// checksumming.
     pub(crate) async fn many_entries(&self, mut indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
-        // Those who read beside each other mostly want the same entries, and would push them out of the cache for each other.
+        // Concurrent clients mostly want the same entries, and larger reads would evict them from the cache for each other.
         if !self.readers.are_idle() {
             return self.entries(indexes).await;
         }
@@ -144,7 +143,7 @@ impl Lane {
                     }
                 }
                 Err(error) if entries.is_empty() => return Err(error),
-                // Whoever goes on there is told.
+                // The next read, which starts here, reports the error.
                 Err(_) => break,
             }
         }
@@ -162,12 +161,11 @@ impl Lane {
     }
 }
 
-/// What became of reading a message.
+/// The result of reading a message.
 pub(crate) enum Loaded {
     Message(StoredMessage),
-    /// It is not there any more.
     Gone,
-    /// It is in a batch, and can not be taken out of it.
+    /// The message is in a batch that cannot be unpacked.
     Unreadable,
 }
 
@@ -180,14 +178,14 @@ impl Loaded {
     }
 }
 
-/// An entry's index, and its data; `None`: it is not there any more.
+/// An entry's index and data. The data is `None` if the entry has been reclaimed.
 pub(crate) type Read = (u64, Option<Bytes>);
 
 fn bytes_of(entries: &[Read]) -> usize {
     entries.iter().flat_map(|(_, entry)| entry).map(Bytes::len).sum()
 }
 
-/// Reads entries up to [`READ_BYTES`], or to the first that `get` does not have in RAM.
+/// Reads entries until [`MAX_READ_BYTES`] is reached, or `get` reports one as only on disk.
 fn read_entries(
     indexes: &[u64],
     get: impl Fn(u64) -> Result<Bytes, StorageError>,
@@ -211,7 +209,8 @@ fn read_entries(
     Ok(entries)
 }
 
-/// A message of an entry. `unpacked`: of which record messages were taken out last, and how many bytes were.
+/// Extracts a message from an entry. `unpacked` caches the last unpacked batch: its record's position, its messages, and the
+/// total bytes unpacked so far.
 async fn message(
     lane: &Lane,
     entry: &Bytes,
@@ -220,7 +219,7 @@ async fn message(
 ) -> Result<Loaded, Error> {
     let batch = match find(entry, position.ordinal as usize).map_err(from_storage)? {
         Found::Message(native) => return Ok(Loaded::Message(stored(entry, position, &native))),
-        // It was left out of the log, because nobody needs it.
+        // The record was omitted from the log because it is no longer needed.
         Found::Nothing => return Ok(Loaded::Gone),
         Found::Batch(batch) => batch,
     };
@@ -255,7 +254,7 @@ async fn message(
     })
 }
 
-/// A message that stands in `frame`.
+/// Builds a message whose fields are slices of `frame`.
 fn stored(frame: &Bytes, position: &Position, native: &Native<'_>) -> StoredMessage {
     StoredMessage {
         seq: position.seq,

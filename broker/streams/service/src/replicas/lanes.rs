@@ -10,13 +10,13 @@ use tokio::task::JoinHandle;
 use super::lane::{Entrance, Lane};
 use crate::proposer::Leader;
 
-/// All data groups. Readers take no lock.
+/// The ingress of every known data group, and this node's replicas. Lookups take no lock.
 #[derive(Default)]
 pub(crate) struct Lanes {
     here: ArcSwap<BTreeMap<u32, Arc<Lane>>>,
-    /// The ways into all of them.
+    /// Includes the groups without a local replica.
     entrances: ArcSwap<BTreeMap<u32, Arc<Entrance>>>,
-    /// Tasks that deliver, and tasks that propose: the first end before the second.
+    /// The engine and proposer tasks, by group. Engines are stopped before proposers.
     engines: Tasks,
     proposers: Tasks,
 }
@@ -24,12 +24,11 @@ pub(crate) struct Lanes {
 type Tasks = Mutex<BTreeMap<u32, JoinHandle<()>>>;
 
 impl Lanes {
-    /// A group of which this node has a replica.
     pub(crate) fn get(&self, number: u32) -> Option<Arc<Lane>> {
         self.here.load().get(&number).cloned()
     }
 
-    /// Those of which this node has replicas, in the order of their numbers.
+    /// Returns the local replicas, ordered by group number.
     pub(crate) fn all(&self) -> Vec<Arc<Lane>> {
         self.here.load().values().cloned().collect()
     }
@@ -42,12 +41,12 @@ impl Lanes {
         self.entrances.load().contains_key(&number)
     }
 
-    /// Their numbers.
+    /// Returns the numbers of all known groups.
     pub(crate) fn known(&self) -> Vec<u32> {
         self.entrances.load().keys().copied().collect()
     }
 
-    /// The way into a group, wherever its replicas are.
+    /// Returns a group's ingress, whether or not it has a local replica.
     pub(crate) fn entrance(&self, number: u32) -> Option<Arc<Entrance>> {
         self.entrances.load().get(&number).cloned()
     }
@@ -59,29 +58,28 @@ impl Lanes {
             .map_or(Leader::Nobody, |entrance| entrance.way.leader())
     }
 
-    /// Returns when somebody leads the group.
+    /// Waits until the group has a leader. Returns at once if the group is unknown.
     pub(crate) async fn wait_for_leader(&self, number: u32) {
         if let Some(entrance) = self.entrance(number) {
             entrance.way.wait_for_leader().await;
         }
     }
 
-    /// There is a way into a group, and a task that proposes what comes in.
+    /// Registers a group's ingress and proposer task.
     pub(crate) fn enter(&self, number: u32, entrance: &Arc<Entrance>, proposer: JoinHandle<()>) {
         self.entrances
             .rcu(|known| with(known, number, Some(Arc::clone(entrance))));
         put(&self.proposers, number, proposer);
     }
 
-    /// This node has a replica of a group that there is a way into.
+    /// Registers a local replica of a group that already has an ingress.
     pub(crate) fn add(&self, lane: &Arc<Lane>, engine: JoinHandle<()>) {
         self.here
             .rcu(|lanes| with(lanes, lane.number(), Some(Arc::clone(lane))));
         put(&self.engines, lane.number(), engine);
     }
 
-    /// This node gives its replica up. Returns when nothing is delivered from it any more; what is published goes to the
-    /// other replicas from now on.
+    /// Removes the local replica, waiting until its engine has stopped. Publishes are then forwarded to other nodes.
     pub(crate) async fn remove(&self, lane: &Lane) {
         lane.desk.close();
         lane.heights.close();
@@ -91,7 +89,7 @@ impl Lanes {
         self.here.rcu(|lanes| with(lanes, lane.number(), None));
     }
 
-    /// The group is gone.
+    /// Removes a deleted group's ingress, after its proposer has exited.
     pub(crate) async fn leave(&self, number: u32) {
         if let Some(entrance) = self.entrance(number) {
             entrance.door.close();
@@ -100,7 +98,7 @@ impl Lanes {
         self.entrances.rcu(|known| with(known, number, None));
     }
 
-    /// What was taken in is proposed and answered, and then nothing runs here any more.
+    /// Stops all engines and proposers, after accepted commands have completed.
     pub(crate) async fn close(&self) {
         for lane in self.all() {
             lane.desk.close();
@@ -114,7 +112,7 @@ impl Lanes {
     }
 }
 
-/// The map with another value at a number, or none.
+/// Returns a copy of the map with the entry for `number` set or removed.
 fn with<T>(map: &BTreeMap<u32, Arc<T>>, number: u32, value: Option<Arc<T>>) -> BTreeMap<u32, Arc<T>> {
     let mut map = map.clone();
     match value {
@@ -139,7 +137,7 @@ async fn join(tasks: &Tasks, number: Option<u32>) {
         }
     };
     for task in ending {
-        // A task that panicked has nothing more to say.
+        // A task that panicked has ended too.
         let _ = task.await;
     }
 }

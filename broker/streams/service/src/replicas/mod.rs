@@ -1,5 +1,4 @@
-//! Which groups this node has replicas of, as their records say: it opens those that it is to have, and gives up those that
-//! it is not part of any more.
+//! The replica manager: opens the replicas that group records assign to this node, and retires those that they no longer do.
 
 pub(crate) mod availability;
 pub(crate) mod cleaner;
@@ -25,17 +24,17 @@ use crate::peers::{Answered, Question};
 use crate::proposer::Leader;
 use crate::service::start::{MembersChanged, StartError};
 
-/// Time between two looks at whether replicas can be given up.
+/// Maximum interval between passes.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How long it may take to say whether a group counts a node.
+/// Timeout for asking a leader whether this node is still a member.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// Groups that could not be opened: that is said once.
+/// Groups that failed to open, so that each failure is logged once.
 pub(crate) type Failed = BTreeSet<u32>;
 
 impl Streams {
-    /// Opens the groups that this node is to have replicas of, and makes ways into all others.
+    /// Opens the replicas assigned to this node, and creates an ingress for every other group.
     pub(crate) async fn follow_groups(self: &Arc<Self>, failed: &mut Failed) {
         for record in self.group_records() {
             if *self.stopping.borrow() {
@@ -54,7 +53,7 @@ impl Streams {
         }
     }
 
-    /// Nodes that are gone or too old take part in nothing, whatever they think.
+    /// Makes the transport reject removed nodes, and nodes too old for the active format.
     pub(crate) fn shut_out(&self) {
         if let Some(peers) = &self.peers {
             peers.transport().set_gone(self.meta.with_members(Members::gone));
@@ -62,7 +61,8 @@ impl Streams {
         }
     }
 
-    /// Memory groups that start again ask those that are members now, and do not wait for nodes that are gone.
+    /// Updates the bootstrap members of memory groups, so that after a restart they consult current members and do not wait for
+    /// removed nodes.
     fn tell_circles(&self) {
         for lane in self.lanes.all().iter().filter(|lane| lane.kept == Kept::Memory) {
             let record = self
@@ -74,14 +74,14 @@ impl Streams {
         }
     }
 
-    /// Nothing is applied to the replica any more, and what it holds does not count.
+    /// Shuts a replica's Raft group down, and subtracts its data from account usage.
     async fn end(&self, lane: &Lane) {
         lane.group.shutdown().await;
         lane.machine.with(|view| self.registry.give_up(view));
     }
 
-    /// Memory groups that no replica has any more begin anew when all of their replicas have forgotten them.
-    /// A superseded replica is also reopened empty.
+    /// Reopens lost and superseded replicas empty. A memory group that no replica holds any more is bootstrapped again once all
+    /// its replicas have been reset.
     async fn forget_lost(self: &Arc<Self>) {
         for lane in self
             .lanes
@@ -123,7 +123,7 @@ impl Streams {
             (there(&record.members), there(&record.founders))
         });
         Circle {
-            // Where all that could begin it are gone, those do that came instead.
+            // If all founders have been removed, their replacements bootstrap the group.
             founders: self.addresses(if founders.is_empty() { &members } else { &founders }),
             asked: vec![founders, members],
         }
@@ -137,11 +137,12 @@ impl Streams {
     async fn follow_group(self: &Arc<Self>, record: &GroupRecord) -> Result<(), StartError> {
         let is_new = !self.lanes.knows(record.id);
         let is_member = record.members.contains(&self.node_id());
-        // One in memory leaves no trace. While its group changes members, the others may wait for what it says.
+        // A memory replica leaves nothing on disk. A founder still reopens it, because the others may need its response during a
+        // membership change.
         let was_settled = record.kept == Kept::Memory
             && record.founders.len() > 1
             && record.founders.contains(&self.node_id());
-        // A replica that is on its way out counts until the group says that it does not.
+        // An unassigned replica stays open until the group confirms that it is no longer a member.
         match is_member || (is_new && (was_settled || self.has_replica_of(record)?)) {
             true => self.open_group(record).await?,
             false => self.enter(record.id, record.kept),
@@ -159,7 +160,7 @@ impl Streams {
     async fn open_group(self: &Arc<Self>, record: &GroupRecord) -> Result<(), StartError> {
         let mut founders = self.addresses(&record.founders);
         if founders.is_empty() {
-            // All of them left and came back: the others have the log, and this node must not vote without it.
+            // All founders have left, and this node is returning. The others have the log, and it must not vote without it.
             founders = self.addresses(&record.members);
             founders.remove(&self.node_id());
         }
@@ -184,7 +185,7 @@ impl Streams {
         })
     }
 
-    /// Gives up the replicas that their groups do not count any more.
+    /// Retires the replicas of groups that were deleted, or of which this node is no longer a member.
     async fn leave_groups(self: &Arc<Self>) {
         for lane in self.lanes.all() {
             if *self.stopping.borrow() {
@@ -212,8 +213,8 @@ impl Streams {
         }
     }
 
-    /// The group says that this node has no part in it, neither as a voter nor as a learner. While this node stops it is not
-    /// asked.
+    /// Whether the group's leader confirms that this node is neither a voter nor a learner. Returns false if the node is
+    /// stopping.
     async fn is_out(&self, record: &GroupRecord) -> bool {
         tokio::select! {
             biased;
@@ -238,8 +239,8 @@ impl Streams {
         false
     }
 
-    /// Gives a replica up. It stops first, and what it acknowledged before that is counted by then: what is not part of the
-    /// group after that never was counted on.
+    /// Retires a replica. It is stopped first and membership is checked again, so that it is deleted only if no quorum can have
+    /// relied on its acknowledgements.
     async fn leave_group(self: &Arc<Self>, lane: &Arc<Lane>, record: &GroupRecord) -> Result<(), StartError> {
         self.keep_names().await?;
         self.lanes.remove(lane).await;
@@ -252,13 +253,13 @@ impl Streams {
         Ok(())
     }
 
-    /// What is known of groups now stands at the next start, whatever happens. By an older record this node would begin a group
-    /// anew that it has given up, beside the one that there is.
+    /// Makes the current metadata durable. With an older record, this node could restart and bootstrap a second instance of a
+    /// group that it has retired.
     async fn keep_names(&self) -> Result<(), StorageError> {
         self.meta_group.snapshot().await
     }
 
-    /// The group is gone. It held no stream, as far as all know: what it holds all the same stays on the disk.
+    /// Retires the replica of a deleted group. The group should have no streams; if it does, its data stays on disk.
     async fn leave_removed(&self, lane: &Arc<Lane>) {
         self.lanes.remove(lane).await;
         self.lanes.leave(lane.number()).await;
@@ -283,12 +284,12 @@ impl Streams {
         }
     }
 
-    /// Whether a group that this node leads counts a node, or is about to; 0: it does not.
+    /// Answers whether `node` is or may become a member of a group that this node leads: 1 if so, 0 if not.
     pub(crate) async fn counts(&self, group: u32, node: u64) -> Answered<u64> {
         let Some(lane) = self.leading_lane(group) else {
             return Answered::NotLeader;
         };
-        // Another one may lead by now, and know better.
+        // Confirm leadership first: a newer leader may have changed the membership.
         if self.confirm(&lane).await.is_err() {
             return Answered::NotLeader;
         }
@@ -303,12 +304,12 @@ impl Streams {
     }
 }
 
-/// Follows the group of names until the node stops. It ends by itself: if it were cut off, a group that it is opening would run
-/// on without anybody who knows it.
+/// Keeps the local replicas in line with the metadata until the node stops. The task must not be aborted: a group that it is
+/// opening would keep running with no owner.
 pub(crate) async fn follow(streams: Weak<Streams>, members_changed: MembersChanged) {
     let mut failed = Failed::new();
     while let Some(now) = streams.upgrade().filter(|now| !*now.stopping.borrow()) {
-        // Where nodes are, and which names there are, does not wait for groups that take long to open.
+        // Update addresses and streams first, since groups can take long to open.
         members_changed(&now.nodes());
         now.shut_out();
         now.follow_names();
@@ -320,7 +321,7 @@ pub(crate) async fn follow(streams: Weak<Streams>, members_changed: MembersChang
         let mut stopping = now.stopping.subscribe();
         drop(now);
         tokio::select! {
-            // Longer than that nothing changes without a sign but who is counted.
+            // The timeout covers Raft membership changes, which the metadata does not signal.
             _ = tokio::time::timeout(LOOK, meta.changed()) => {}
             _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
         }

@@ -1,4 +1,4 @@
-//! What clients say to consumers on a node that does not lead the group: whoever leads is told.
+//! Forwards the acknowledgements and pull requests that reach a non-leader to the group's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::proposer::Way;
 use crate::registry::Registry;
 use crate::types::{PullRequest, Said};
 
-/// Words of one group that wait for a leader at most. Those beyond are lost, as if the network had lost them.
+/// Maximum inputs per group that wait for a leader. Further ones are dropped, as if lost by the network.
 const WAITING: usize = 65_536;
 
-/// Two nodes that take each other for the leader must not keep each other busy.
+/// Delay before forwarding, so that two nodes that each consider the other the leader do not spin.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The way from one group's desk to its leader.
+/// Forwards the contents of one group's engine inbox to its leader.
 pub(crate) struct Onward {
     way: Arc<Way>,
     outlet: Arc<dyn Outlet>,
@@ -36,7 +36,7 @@ impl Onward {
         }
     }
 
-    /// Empties the desk. What is for this node's engine alone is dropped, and who waits for it sees that.
+    /// Drains the inbox. Inputs for the local engine only are dropped, which closes their reply channels.
     pub(crate) fn clear(&self, lane: &Lane, registry: &Registry) {
         let mut words = Vec::new();
         while let Some(input) = lane.desk.queue().pop() {
@@ -61,7 +61,7 @@ impl Onward {
                 match said {
                     said if led.is_ok() => outlet.pass_on(&consumer, said),
                     Said::Pull(request) => turn_away(&*outlet, &consumer, request),
-                    // It comes again.
+                    // Dropped: the message will be redelivered and acknowledged again.
                     Said::Ack(_) => {}
                 }
             }
@@ -70,7 +70,7 @@ impl Onward {
     }
 }
 
-/// Nobody leads: the client is to ask again.
+/// Ends a pull request for lack of a leader, with a status that makes the client retry.
 fn turn_away(outlet: &dyn Outlet, consumer: &ConsumerRef, request: PullRequest) {
     let to = Target {
         account: Arc::clone(consumer.stream().account()),

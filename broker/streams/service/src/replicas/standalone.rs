@@ -93,7 +93,7 @@ impl Streams {
         Ok(())
     }
 
-    /// An open group for a new stream.
+    /// Picks the group for a new stream, creating it if necessary.
     pub(crate) async fn standalone_group_for(&self, config: &StreamConfig) -> u32 {
         match kept(config) {
             Kept::Memory => MEMORY,
@@ -103,7 +103,7 @@ impl Streams {
         }
     }
 
-    /// `None`: it is the base group's turn, or the extra group cannot be created now.
+    /// Picks the next extra group round-robin. Returns `None` on the base group's turn, or if the group cannot be created now.
     async fn next_extra_group(&self) -> Option<u32> {
         let groups = self.options.standalone_groups.clamp(1, MAX_STANDALONE_GROUPS);
         let turn = self.standalone.placed.fetch_add(1, Ordering::Relaxed) % groups;

@@ -1,4 +1,4 @@
-//! One task a replica: while this node leads the group, its consumers are at work.
+//! One supervisor task per replica, which runs the consumer engine while this node leads the group.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,14 +13,14 @@ use crate::Streams;
 use crate::engine::{self, Engine};
 use crate::registry::Registry;
 
-/// Time between the end of an engine and the next one.
+/// Delay between one engine's exit and the start of the next.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Time between two looks of a leader at whether names and data agree.
+/// Interval at which a leader reconciles its group's data with the metadata.
 const RECONCILE: Duration = Duration::from_secs(10);
 
 impl Streams {
-    /// Starts the task. It ends when the lane's desk is closed, and all progress is committed.
+    /// Spawns the supervisor. It exits once the replica's inbox is closed and all consumer progress is committed.
     pub(super) fn supervise(self: &Arc<Self>, lane: &Arc<Lane>) -> JoinHandle<()> {
         let (streams, lane) = (Arc::downgrade(self), Arc::clone(lane));
         self.watch_elections(&lane.group);
@@ -29,7 +29,7 @@ impl Streams {
         tokio::spawn(async move {
             loop {
                 let term = tokio::select! {
-                    // What comes in is passed on only where another node leads.
+                    // Check leadership first, so that input is forwarded only while another node leads.
                     biased;
                     term = lane.way.lead() => term,
                     () = idle(&lane, &registry, &onward) => None,
@@ -43,7 +43,7 @@ impl Streams {
                 let engine = streams.engine(&lane, term);
                 let leads_changed = streams.leads_changed.clone();
                 leads_changed.send_replace(());
-                // The task outlives the service's last user.
+                // The engine must not keep the service alive.
                 drop(streams);
                 engine.run(lane.way.lost(term)).await;
                 leads_changed.send_replace(());
@@ -53,7 +53,7 @@ impl Streams {
                 if lane.desk.is_closed() {
                     return;
                 }
-                // Who finds out by itself that it does not lead is told a moment later.
+                // The engine can detect lost leadership slightly before the role is updated.
                 tokio::time::sleep(PAUSE).await;
             }
         })
@@ -75,7 +75,7 @@ impl Streams {
         })
     }
 
-    /// In a cluster, whoever leads a group sees to it that its names and its data agree.
+    /// In a cluster, spawns the leader's task that periodically reconciles the group's data with the metadata.
     fn keep_right(self: &Arc<Self>, lane: &Arc<Lane>, term: u64) -> Option<JoinHandle<()>> {
         self.peers.as_ref()?;
         let (streams, lane) = (Arc::downgrade(self), Arc::clone(lane));
@@ -92,8 +92,8 @@ impl Streams {
     }
 }
 
-/// While another node leads: it is told what comes in. What streams hold is counted all the same. Returns when the desk is
-/// closed.
+/// Runs while this node is a follower: forwards the inbox to the leader, and keeps account usage current. Returns when the inbox
+/// is closed.
 async fn idle(lane: &Lane, registry: &Registry, onward: &Onward) {
     std::future::poll_fn(|cx| {
         lane.desk.queue().register(cx);

@@ -1,5 +1,4 @@
-//! What a node of a cluster asks of the others before it takes part in anything: whether they know more of it than it does
-//! itself, because its folder was rolled back.
+//! Startup checks that detect a rolled back data directory, by asking peers what they know of this node before it participates.
 
 use std::time::Duration;
 
@@ -12,18 +11,16 @@ use crate::peers::{Answered, Peers, Question};
 use crate::replicas::lane;
 use crate::service::start::{Cluster, StartError};
 
-/// How long others may take to say what they know.
+/// Timeout for the peers' responses.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// How long it may take until the start of this node is known. While others are away as well, the group of names may need this
-/// node for that.
+/// Timeout for recording this start. It must be short, because the metadata group may need this node for its quorum.
 const ANNOUNCING: Duration = Duration::from_secs(1);
 
-/// Time between two looks at whether a node is connected.
+/// Interval between checks that the leader is connected.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Looks whether all is there that this node had acknowledged to the others. Gives who leads the group of names, if anybody says
-/// so.
+/// Checks that this node still has everything it acknowledged to its peers. Returns the metadata leader, if a peer reports one.
 pub(super) async fn look_back(cluster: &Cluster, groups: &Groups) -> Result<Option<u64>, StartError> {
     if cluster.others.is_empty() {
         return Ok(None);
@@ -32,7 +29,7 @@ pub(super) async fn look_back(cluster: &Cluster, groups: &Groups) -> Result<Opti
     Ok(leaders.get(&GroupId(lane::META)).copied())
 }
 
-/// Tells the node that leads the group of names which start of this node this is; `false`: that has to be said again.
+/// Asks the metadata leader to record this start of the node. Returns false if that must be retried later.
 pub(crate) async fn tell_start(cluster: &Cluster, peers: &Peers, leader: u64) -> Result<bool, StartError> {
     let command = MetaCommand::Started {
         node: peers.node_id(),

@@ -1,4 +1,4 @@
-//! Giving up what a store lost, so that the service starts on it again.
+//! Offline repair that accepts a store's data loss, so that the service can start again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use crate::machine::GroupMachine;
 use crate::meta::{self, MetaCommand, MetaMachine};
 use crate::replicas::{lane, standalone};
 
-/// Kinds of rows that say which messages a stream has.
+/// The kinds of rows that index a stream's messages.
 const OF_MESSAGES: [Kind; 4] = [Kind::Runs, Kind::Subject, Kind::Posting, Kind::Deleted];
 
-/// Gives up what a store lost, so that the service starts on it again: entries of logs, and rows of the state, which are
-/// made good as far as the log has what they said. For `mainstem doctor`: the store is opened to accept loss, and no
-/// service runs on it. Returns a report of the losses, one line each.
+/// Accepts the loss of log entries and state rows, so that the service can start again. Lost rows are rebuilt from the log where
+/// possible. For `mainstem doctor`: the store must be opened to accept loss, with no service running. Returns a report with one
+/// line per loss.
 ///
 /// # Errors
 /// The store cannot be read or written.
@@ -65,7 +65,7 @@ pub async fn accept_loss(store: &Storage) -> Result<Vec<String>, StorageError> {
     Ok(said)
 }
 
-/// A group that may have lost rows.
+/// Repairs one group that may have lost rows.
 struct Hurt<'a> {
     log: &'a Arc<dyn LogStore>,
     state: &'a Arc<dyn StateStore>,
@@ -86,7 +86,7 @@ impl Hurt<'_> {
         } else if !is_meta {
             self.mend_messages(&[], said)?;
         }
-        // The names of recent streams may be in the log only.
+        // Records of recently created streams may exist only in the log.
         if is_meta {
             self.replay().await?;
         }
@@ -124,7 +124,7 @@ impl Hurt<'_> {
         mainstem_raft::is_joined(self.log, self.state, self.group)
     }
 
-    /// A row with this prefix may be lost.
+    /// Whether any row with this prefix may be lost.
     fn may_touch(&self, prefix: &[u8]) -> bool {
         let end = behind(prefix);
         self.lost.iter().any(|lost| lost.may_touch(prefix, &end))
@@ -148,7 +148,7 @@ impl Hurt<'_> {
         }
     }
 
-    /// Applies the entries that the rows do not have yet.
+    /// Applies the log entries that the rows do not reflect yet.
     async fn replay(&self) -> Result<(), StorageError> {
         let machine: Arc<dyn mainstem_raft::Machine> = match self.group.0 {
             lane::META => MetaMachine::open(self.group, Arc::clone(self.state))?,
@@ -170,7 +170,7 @@ impl Hurt<'_> {
         self.state.write(batch)
     }
 
-    /// The rows say nothing about what they stand on: the group goes on behind its log.
+    /// Marks the whole log as applied, for rows that no longer connect to it.
     fn skip(&self) -> Result<(), StorageError> {
         let node_id = mainstem_raft::Options::default().node_id;
         mainstem_raft::skip(self.log, self.state, self.group, node_id)
@@ -306,7 +306,7 @@ impl Hurt<'_> {
         Ok(())
     }
 
-    /// What the group's streams are called.
+    /// Returns a description of each of the group's streams, for the report.
     fn names(&self) -> Result<BTreeMap<StreamId, String>, StorageError> {
         let meta = MetaMachine::open(GroupId(lane::META), Arc::clone(self.state))?;
         let of_group = |names: &meta::Names| {
@@ -329,14 +329,14 @@ fn has_rows(state: &dyn StateStore, group: u32) -> Result<bool, StorageError> {
     Ok(rows.current().is_some())
 }
 
-/// Streams as a group's rows have them.
+/// Reads a group's stream rows.
 fn stream_rows(state: &dyn StateStore, group: u32) -> Result<BTreeMap<StreamId, StreamRow>, StorageError> {
     let prefix = of_kind(group, Kind::Stream);
     let mut found = BTreeMap::new();
     let mut rows = state.rows(&prefix..&behind(&prefix));
     rows.seek(&prefix)?;
     while let Some((key, value)) = rows.current() {
-        // What is no stream is found by whoever opens the group.
+        // Undecodable rows are reported when the group is opened.
         if let (Some(id), Ok(row)) = (stream::stream_of(key), StreamRow::decode(value)) {
             found.insert(id, row);
         }
@@ -345,7 +345,7 @@ fn stream_rows(state: &dyn StateStore, group: u32) -> Result<BTreeMap<StreamId, 
     Ok(found)
 }
 
-/// An entry of a data group of which nothing was left out.
+/// Whether `data` is a data group's entry with all its commands intact.
 fn is_entry(data: &[u8]) -> bool {
     let is_command = |command: Option<&[u8]>| command.is_some_and(|command| Decoded::decode(command).is_ok());
     EntryReader::new(data)

@@ -1,4 +1,4 @@
-//! The service: what fronts call, and what they are told.
+//! The stream service: the API that frontends call.
 
 mod before;
 pub(crate) mod loss;
@@ -40,13 +40,13 @@ use crate::replicas::lanes::Lanes;
 use crate::replicas::standalone::Standalone;
 use crate::types::{AccountLimits, Ack, PullRequest, Said};
 
-/// Until it is tried again what failed because the lead is being handed over.
+/// Delay before retrying a request that failed during a leadership transfer.
 pub(crate) const HANDED_OVER: Duration = Duration::from_millis(20);
 
-/// How long a request waits for what its client published before it.
+/// Maximum time that a request waits for its client's earlier publishes.
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// Streams of a node: what they hold, and who consumes it.
+/// A node's stream service, which manages its streams and consumers.
 pub struct Streams {
     pub(crate) options: Options,
     pub(crate) groups: Arc<Groups>,
@@ -61,26 +61,26 @@ pub struct Streams {
     pub(crate) readers: Readers,
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) state: Arc<dyn StateStore>,
-    /// Where other nodes reach this one; empty: there are none.
+    /// The address at which peers reach this node; empty if it is standalone.
     pub(crate) own_address: Box<str>,
-    /// The node is part of a cluster.
+    /// `None` on a standalone node.
     pub(crate) peers: Option<Arc<Peers>>,
-    /// An operator has this node go on alone, since its start.
+    /// The operator started this node in forced single-node recovery.
     recovers: bool,
-    /// Told when a stream begins or ends to move.
+    /// Notified when a stream move starts or ends.
     pub(crate) moves_changed: Notify,
     pub(crate) leads_changed: watch::Sender<()>,
-    /// One change of a stream or consumer at a time, by name.
+    /// Serializes changes to a stream and its consumers, by stream name.
     pub(crate) turns: Turns,
-    /// The streams that ask for compression.
+    /// Streams that have compression enabled.
     pub(crate) compressed: Mutex<foldhash::HashSet<crate::command::StreamId>>,
-    /// One at a time takes over what changed about names.
+    /// Serializes the application of metadata changes to the registry.
     pub(crate) following: Mutex<()>,
     pub(crate) gate: Gate,
     pub(crate) handlers: Handlers,
     pub(crate) controller: Controller,
     pub(crate) backups: backup::Backups,
-    /// The one that opens and gives up groups, which ends by itself when the node is stopping.
+    /// The task that opens and retires replicas. It exits by itself when `stopping` is set.
     pub(crate) follower: Mutex<Option<JoinHandle<()>>>,
     pub(crate) stopping: watch::Sender<bool>,
     cleaner: Mutex<Option<Cleaner>>,
@@ -95,27 +95,27 @@ impl Streams {
         &self.controller
     }
 
-    /// The stream of that name.
+    /// Looks up a stream in this node's registry.
     pub fn find(&self, account: &str, stream: &str) -> Result<StreamRef, Error> {
         self.registry.find(account, stream).ok_or(Error::StreamNotFound)
     }
 
-    /// Messages of the stream may be got directly.
+    /// Whether the stream allows direct gets.
     pub fn allows_direct(&self, account: &str, stream: &str) -> bool {
         self.registry
             .find(account, stream)
             .is_some_and(|stream| stream.allows_direct())
     }
 
-    /// Returns when what came in here for a stream before has its outcome, or after [`SETTLING`]: who publishes without waiting
-    /// for answers, and then asks what there is, counts on it.
+    /// Waits until the commands already submitted here for a stream have completed, for at most [`PUBLISH_BARRIER_TIMEOUT`].
+    /// This lets a request see its client's earlier asynchronous publishes.
     #[crate::boxed]
     pub async fn settle(&self, account: &str, stream: &str) {
         let Some(stream) = self.registry.find(account, stream) else {
             return;
         };
         let settled = async {
-            // What went to a node that does not lead any more waits for the next one.
+            // The barrier fails while publishes rejected by a former leader wait for the next one.
             while !matches!(stream.enter(Door::mark).await, Ok(Ok(_))) && self.peers.is_some() {
                 tokio::time::sleep(HANDED_OVER).await;
             }
@@ -123,27 +123,26 @@ impl Streams {
         let _ = tokio::time::timeout(SETTLING, settled).await;
     }
 
-    /// So much waits to be looked at that clients who pull and acknowledge are to be held back.
+    /// Whether a consumer engine's inbox is so full that clients that pull or acknowledge should get backpressure.
     pub fn is_full(&self) -> bool {
         self.lanes.any(|lane| lane.desk.is_full())
     }
 
-    /// The disk of this node has no room for more messages.
     pub fn is_disk_full(&self) -> bool {
         self.meta_group.is_full().is_some()
     }
 
-    /// Some push consumer waits for a subscription.
+    /// Whether any push consumer waits for a subscriber.
     pub fn awaits_subscribers(&self) -> bool {
         !self.registry.awaited().is_empty()
     }
 
-    /// A client subscribed: push consumers that wait for that begin at once.
+    /// Reports a new subscription, so that push consumers waiting for it start at once.
     pub fn subscribed(&self, account: &str, filter: &[u8]) {
         self.registry.awaited().subscribed(account, filter);
     }
 
-    /// Asks for messages of a consumer. Whether there is such a consumer shows in what its reply subject gets.
+    /// Submits a pull request. If the consumer does not exist, that is reported to the request's reply subject.
     pub fn pull(
         &self,
         account: &str,
@@ -156,7 +155,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Says what became of a message that was delivered.
+    /// Submits an acknowledgement of a delivered message.
     pub fn ack(&self, account: &str, stream: &str, consumer: &str, ack: Ack) -> Result<(), Error> {
         let stream = self.find(account, stream)?;
         let desk = stream.desk();
@@ -167,7 +166,8 @@ impl Streams {
         Ok(())
     }
 
-    /// Says something to a consumer, whichever node leads its stream's group. While none does, it waits, or is lost.
+    /// Sends a pull request or acknowledgement to a consumer, on whichever node leads its group. Without a leader, it is queued
+    /// or lost.
     pub fn say(&self, stream: &StreamRef, consumer: &str, said: Said) {
         match (self.place_of(stream), said) {
             (Place::There(_), said) => {
@@ -186,7 +186,7 @@ impl Streams {
         }
     }
 
-    /// Accounts have these limits from now on, and those that are not named the default ones.
+    /// Replaces the account limits. Accounts that are not listed get `default`.
     pub fn set_account_limits(&self, default: AccountLimits, limits: &[(Box<str>, AccountLimits)]) {
         self.registry.set_limits(default, limits);
     }
@@ -196,12 +196,12 @@ impl Streams {
         self.registry.usage(account).is_enabled()
     }
 
-    /// Puts other bounds of what the streams of all accounts may hold in force; -1: no limit. What is stored stays.
+    /// Replaces the limits on the streams of all accounts together; -1 means unlimited. Stored messages are kept.
     pub fn set_limits(&self, max_memory_bytes: i64, max_store_bytes: i64) {
         self.registry.set_node_limits(max_memory_bytes, max_store_bytes);
     }
 
-    /// How far each group is, with its number.
+    /// Returns the number and Raft metrics of each local group.
     pub fn group_metrics(&self) -> Vec<(u32, GroupMetrics)> {
         let groups = self.groups_here();
         groups
@@ -210,23 +210,23 @@ impl Streams {
             .collect()
     }
 
-    /// Tells clients who wait for messages that the node stops. Returns when they have been told, as far as the outlet
-    /// goes; to be called while clients are still connected.
+    /// Ends all waiting pull requests because the node is shutting down. Returns once the frontends have the status messages, so
+    /// call it while clients are still connected.
     pub async fn end_requests(&self) {
         for lane in self.lanes.all() {
             let (tell, told) = oneshot::channel();
             lane.desk.run(move |engine| {
                 engine.end_all_requests();
-                // Nobody may wait for it any more.
+                // The caller may have stopped waiting.
                 let _ = tell.send(());
             });
-            // An engine that is gone has told already.
+            // An engine that has exited has already ended its requests.
             let _ = told.await;
         }
     }
 
-    /// Ends the service: what was taken in is stored and answered, where each consumer is gets noted exactly, and the
-    /// state is made durable.
+    /// Shuts the service down: completes accepted commands, stores each consumer's exact position, and flushes the state to
+    /// disk.
     #[crate::boxed]
     pub async fn shutdown(&self) {
         self.controller.hand_all_over().await;
@@ -252,25 +252,24 @@ impl Streams {
         }
     }
 
-    /// The stream of that number, as far as this node has heard.
+    /// Looks up a stream by ID in this node's registry.
     pub fn by_id(&self, id: crate::command::StreamId) -> Option<StreamRef> {
         self.registry.by_id(id)
     }
 
-    /// The streams of all accounts whose configurations are wanted.
+    /// Returns the streams of all accounts whose configuration satisfies `is_wanted`.
     pub fn select(&self, is_wanted: impl Fn(&crate::config::StreamConfig) -> bool) -> Vec<StreamRef> {
         let wanted = |placed: &Arc<Placed>| is_wanted(&placed.config).then_some(placed.id);
         let ids: Vec<_> = self.meta.with(|names| names.all().filter_map(wanted).collect());
         ids.into_iter().filter_map(|id| self.by_id(id)).collect()
     }
 
-    /// Returns when the node stops.
     pub(crate) async fn stops(&self) {
-        // It lives as long as this.
+        // Cannot fail: `self` owns the sender.
         let _ = self.stopping.subscribe().wait_for(|stops| *stops).await;
     }
 
-    /// The groups of which this node has replicas.
+    /// Returns the groups that have a replica on this node, including the metadata group.
     pub(crate) fn groups_here(&self) -> Vec<Arc<Group>> {
         let data = self.lanes.all();
         std::iter::once(&self.meta_group)
@@ -283,7 +282,7 @@ impl Streams {
         self.lanes.get(placed.group)
     }
 
-    /// The stream's place, and its lane, if this node has a replica.
+    /// Returns a stream's metadata record and this node's replica of its group. Fails if there is no local replica.
     pub(crate) fn locate(&self, account: &str, stream: &str) -> Result<(Arc<Placed>, Arc<Lane>), Error> {
         let placed = self
             .meta
@@ -296,7 +295,7 @@ impl Streams {
         Ok((placed, lane))
     }
 
-    /// Changes a stream's name or what stands with it.
+    /// Applies a command to a stream's metadata record, and returns the record.
     #[crate::boxed]
     pub(crate) async fn change_stream(&self, command: &MetaCommand) -> Result<Arc<Placed>, Error> {
         match self.change_names(command).await? {
@@ -305,13 +304,13 @@ impl Streams {
         }
     }
 
-    /// Has the node that leads the group of names take a command.
+    /// Proposes a command through the leader of the metadata group.
     #[crate::boxed]
     pub(crate) async fn change_names(&self, command: &MetaCommand) -> MetaOutcome {
         let until = Instant::now() + LEADER_PATIENCE;
         loop {
             if self.meta_way.leader() == Leader::Nobody {
-                // Who asks is told if it takes too long.
+                // A timeout surfaces as a refused proposal below.
                 let _ = tokio::time::timeout_at(until, self.meta_way.wait_for_leader()).await;
             }
             let answered = match (self.meta_way.leader(), &self.peers) {
@@ -323,7 +322,7 @@ impl Streams {
             match answered {
                 Answered::Done(changed) => return Ok(changed),
                 Answered::Refused(error) => return Err(error),
-                // The lead is being handed over: the command had no effect.
+                // Leadership is being transferred, and the command had no effect.
                 Answered::NotLeader if self.peers.is_some() && Instant::now() < until => {
                     tokio::time::sleep(HANDED_OVER).await;
                 }
@@ -333,7 +332,8 @@ impl Streams {
         }
     }
 
-    /// Proposes to the group of names, which this node leads. The command is handed over when this is called.
+    /// Proposes to the local replica of the metadata group. The command is submitted by this call, not when the future is
+    /// polled.
     pub(crate) fn propose_names(
         &self,
         command: Bytes,

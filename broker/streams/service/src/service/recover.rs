@@ -1,4 +1,5 @@
-//! Going on alone: most nodes of the cluster are gone for ever, and an operator has this one go on with what it has.
+//! Forced recovery: after the permanent loss of a quorum, an operator restarts this node as the only member, with the data it
+//! has.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,15 +9,15 @@ use crate::error::Error;
 use crate::meta::{Members, MetaCommand, NodeState};
 use crate::service::start::StartError;
 
-/// How long it may take to lead the group of names, of which this node is the only voter.
+/// Timeout for becoming leader of the metadata group, in which this node is the only voter.
 const LEAD: Duration = Duration::from_secs(30);
 
 impl Streams {
-    /// The groups of this node have been made its own, see raft's `make_sole`. All other nodes are gone from now on: they must
-    /// not come back with what they had. Streams that only they had can not be reached any more.
+    /// Completes a forced recovery, after this node has been made the only voter of its groups. All other nodes are marked as
+    /// removed, so that they cannot return with their old state. Streams without a local replica become unavailable.
     ///
     /// # Errors
-    /// The names can not be changed, or not be made durable.
+    /// The metadata cannot be changed or made durable.
     pub(super) async fn recover_alone(&self) -> Result<(), StartError> {
         let leads = tokio::time::timeout(LEAD, self.meta_way.lead()).await;
         if !matches!(leads, Ok(Some(_))) {
@@ -35,7 +36,7 @@ impl Streams {
             gone.map_err(|error: Error| StartError::Recovery(error.to_string()))?;
         }
         self.shut_out();
-        // The next start has to know them before it listens to anybody.
+        // The next start must know the removed nodes before it accepts any connection.
         let durable = self.meta_group.snapshot().await;
         durable.map_err(|error| StartError::Recovery(error.to_string()))?;
         for stream in self.out_of_reach(own) {

@@ -1,4 +1,4 @@
-//! Starting the service.
+//! Service options and startup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -35,7 +35,6 @@ use crate::replicas::cleaner::{self, Cleaner};
 use crate::replicas::lane::{self, Entrance, Lane};
 use crate::replicas::standalone::Standalone;
 
-/// Why the service does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -64,8 +63,7 @@ impl From<mainstem_raft::StartError> for StartError {
 }
 
 impl StartError {
-    /// Something of what the node had is missing. Where log and state do not fit together, [`accept_loss`](crate::accept_loss)
-    /// puts that right.
+    /// Whether the node has lost data. [`accept_loss`](super::accept_loss) can repair a log and state that do not match.
     pub fn is_loss(&self) -> bool {
         use mainstem_raft::StartError::{Behind, Old, RolledBack};
         matches!(
@@ -75,47 +73,46 @@ impl StartError {
     }
 }
 
-/// What the service works with.
+/// The dependencies and options that the service starts with.
 pub struct Parts {
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
     pub options: Options,
     pub outlet: Arc<dyn Outlet>,
     pub clock: Arc<dyn Clock>,
-    /// `None`: the node is alone.
+    /// `None` on a standalone node.
     pub cluster: Option<Cluster>,
 }
 
-/// The cluster that the node is part of.
+/// This node's cluster configuration and identity.
 pub struct Cluster {
     pub transport: Arc<Transport>,
-    /// Its name.
+    /// The cluster's name.
     pub cluster: Box<str>,
-    /// What the node says of itself.
+    /// This node's name, as announced to the cluster.
     pub name: Box<str>,
     pub address: Box<str>,
-    /// The node had no number before: its folder must be an empty one.
+    /// The node ID was just assigned, so the data directory must be empty.
     pub is_new: bool,
-    /// Most of the other nodes are gone for ever: this one goes on alone, with what it has.
+    /// Forced recovery after the permanent loss of a quorum: this node continues as the only voter, with the data it has.
     pub recovers: bool,
-    /// Which start of the node this is.
+    /// Identifies this start of the node, to detect a rolled back data directory.
     pub start: Start,
-    /// Nodes that take part in the cluster already: they are asked what they know of this one before it does so.
+    /// Existing members, which are asked about this node's earlier state before it participates.
     pub others: BTreeSet<u64>,
     pub tags: Vec<Box<str>>,
-    /// Data groups that each node leads.
+    /// Number of data groups that each node should lead.
     pub groups_per_node: usize,
-    /// Told where all nodes are, whenever that may have changed.
     pub members_changed: MembersChanged,
 }
 
-/// Told where all nodes are.
+/// Callback that gets the address of every node whenever membership may have changed.
 pub type MembersChanged = Arc<dyn Fn(&BTreeMap<u64, String>) + Send + Sync>;
 
 impl Streams {
-    /// Starts the service on an open store, on the current tokio runtime. Streams are told to the outlet before it
-    /// returns. A node that is alone has everything then that was ever acknowledged; one of a cluster has what it knew
-    /// when it stopped, and learns the rest from the others.
+    /// Starts the service on an open store, on the current tokio runtime. Known streams are announced to the frontends before
+    /// this returns. A standalone node then has everything it ever acknowledged. A cluster node has what it knew when it
+    /// stopped, and catches up from its peers.
     #[crate::boxed]
     pub async fn start(parts: Parts) -> Result<Arc<Self>, StartError> {
         let Parts {
@@ -139,7 +136,7 @@ impl Streams {
         }
         let meta = MetaMachine::open(GroupId(lane::META), Arc::clone(&state))?;
         if let Some(cluster) = &cluster {
-            // Before any of them can reach the groups.
+            // Reject removed and outdated nodes before they can reach any group.
             cluster.transport.set_gone(meta.with_members(Members::gone));
             cluster
                 .transport
@@ -220,8 +217,8 @@ impl Streams {
         Ok(streams)
     }
 
-    /// Starts what was known when the node stopped, and the tasks that keep it so. `is_announced`: the cluster knows of this
-    /// start.
+    /// Opens the groups known from the last run, and starts the controller tasks. `is_announced` says that the cluster has
+    /// already recorded this start.
     async fn start_in(self: &Arc<Self>, cluster: Cluster, is_announced: bool) {
         let desk = peers::Desk::new(Arc::downgrade(self));
         cluster.transport.serve(Service::Ask, Arc::new(desk));
@@ -243,7 +240,7 @@ impl Streams {
             let Some(streams) = streams.upgrade() else {
                 return Vec::new();
             };
-            // Checked with each cleaning, so that it needs no timer of its own.
+            // Checked with each cleaner pass, so that alarms need no timer of their own.
             alarms.lock().check(&streams);
             streams.groups_here()
         };
@@ -256,14 +253,14 @@ impl Streams {
         Cleaner::start(parts, tokio::runtime::Handle::current())
     }
 
-    /// A way into a data group of which this node has no replica, from now on.
+    /// Ensures that a data group without a local replica has an ingress.
     pub(crate) fn enter(&self, number: u32, kept: Kept) {
         if let (entrance, Some(proposer)) = self.entrance(number, kept) {
             self.lanes.enter(number, &entrance, proposer);
         }
     }
 
-    /// The way into a data group; with the task that proposes what comes in, if it is a new one, which nobody knows yet.
+    /// Returns a data group's ingress. A new one is not registered yet, and is returned with its proposer task.
     fn entrance(&self, number: u32, kept: Kept) -> (Arc<Entrance>, Option<JoinHandle<()>>) {
         if let Some(entrance) = self.lanes.entrance(number) {
             return (entrance, None);
@@ -279,8 +276,8 @@ impl Streams {
         (entrance, Some(tokio::spawn(proposer.run())))
     }
 
-    /// Opens a replica of a data group, and then the way into it, unless there is one. `circle`: the nodes that begin it, if
-    /// nobody has; `None`: this node is alone.
+    /// Opens the local replica of a data group, and registers its ingress if that is new. `bootstrap` has the initial members,
+    /// in case the group is not initialized yet; it is `None` on a standalone node.
     pub(crate) async fn open_lane(
         &self,
         number: u32,
@@ -291,7 +288,7 @@ impl Streams {
         let opened = self.open_behind(&entrance, number, kept, circle).await;
         match (&opened, proposer) {
             (Ok(_), Some(proposer)) => self.lanes.enter(number, &entrance, proposer),
-            // Nobody knows of it, and its task ends.
+            // The new ingress was never registered. Closing it ends its proposer.
             (Err(_), Some(_)) => entrance.door.close(),
             (_, None) => {}
         }
@@ -305,7 +302,7 @@ impl Streams {
         kept: Kept,
         circle: Option<Circle>,
     ) -> Result<Arc<Lane>, StartError> {
-        // Until there is a machine, and for as long as none can be opened, nobody knows what is needed of the log.
+        // Retain the whole log until a state machine is open to say which entries are live.
         self.log.set_liveness(
             GroupId(number),
             Arc::new(Needs(Weak::new(), Arc::downgrade(&self.outlet))),
@@ -355,12 +352,12 @@ impl Streams {
     }
 }
 
-/// What a machine still needs of its log, without keeping the machine: it keeps the log itself.
+/// Tells the log cleaner which data a state machine still needs. The references are weak, because the machine owns the log.
 struct Needs(Weak<GroupMachine>, Weak<dyn Outlet>);
 
 impl Liveness for Needs {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
-        // Without the machine nobody knows: everything is needed.
+        // Without the machine, assume that everything is live.
         self.0
             .upgrade()
             .map_or(u64::MAX, |machine| machine.live_bytes(range))

@@ -1,4 +1,4 @@
-//! What a crash leaves between the names and the data, and what a start makes of it.
+//! Tests of the service on a standalone node, including recovery from a crash between a metadata change and its data change.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::types::{Action, InfoOptions, Said};
 const ACCOUNT: &str = "A";
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Nobody listens.
+/// Ignores all events.
 struct Nobody;
 
 impl Outlet for Nobody {
@@ -50,7 +50,7 @@ impl Outlet for Nobody {
     fn advisory(&self, _account: &str, _advisory: Advisory) {}
 }
 
-/// Tasks of a service that has stopped may hold the store for a moment longer.
+/// Opens the store, retrying while the tasks of a stopped service still hold its lock.
 async fn open(folder: &Path) -> Storage {
     let options = mainstem_storage::Options {
         mark_bytes: 0,
@@ -88,7 +88,7 @@ fn config(name: &str) -> StreamConfig {
     }
 }
 
-/// As a stream's configuration stands with its name.
+/// Copies a recorded configuration under another name.
 fn named(like: &Placed, name: &str) -> StreamConfig {
     StreamConfig {
         name: name.into(),
@@ -110,7 +110,7 @@ async fn a_start_makes_names_and_data_agree() {
         create(&streams, "changed").await,
         create(&streams, "deleted").await,
     );
-    // Each time the crash comes between the entry of the names and that of the data.
+    // Change only the metadata, as if each operation had crashed before reaching the data group.
     let created = MetaCommand::Create {
         account: ACCOUNT.into(),
         group: changed.group,
@@ -158,14 +158,14 @@ async fn a_start_makes_names_and_data_agree() {
         .stream_info(ACCOUNT, "deleted", &InfoOptions::default())
         .await;
     assert_eq!(gone.map(drop), Err(Error::StreamNotFound));
-    // Their names and subjects are free.
+    // The names and subjects of the removed streams can be reused.
     for name in ["deleted", "nameless"] {
         create(&streams, name).await;
     }
     streams.shutdown().await;
 }
 
-/// Creates a consumer, and takes it into use. Returns its number, and its configuration.
+/// Creates and activates a consumer. Returns its ID and configuration.
 async fn create_consumer(streams: &Streams, stream: &Placed, name: &str) -> (ConsumerId, ConsumerConfig) {
     let config = ConsumerConfig {
         durable: name.into(),
@@ -184,7 +184,7 @@ async fn create_consumer(streams: &Streams, stream: &Placed, name: &str) -> (Con
 async fn who_knows_nothing_of_a_consumer_does_not_give_its_number_again() {
     let folder = tempfile::tempdir().unwrap();
     let mut numbers = Vec::new();
-    // After a start a node knows as little of the numbers that were given as another node does.
+    // After a restart, a node knows as little about deleted consumers' IDs as a new leader would.
     for _ in 0..2 {
         let (storage, streams) = start(folder.path()).await;
         let stream = create(&streams, "S").await;
@@ -203,7 +203,7 @@ async fn a_consumer_in_use_follows_a_change_that_came_another_way() {
     let (_storage, streams) = start(folder.path()).await;
     let stream = create(&streams, "S").await;
     let (consumer, before) = create_consumer(&streams, &stream, "c").await;
-    // As from a node that led before: nobody tells the engine.
+    // Bypass the engine, as a command from a former leader does.
     let changed = Command::UpdateConsumer {
         stream: stream.id,
         consumer,

@@ -11,12 +11,12 @@ pub use self::watch::Watch;
 use crate::command::{Conditions, Publish};
 use crate::{Error, PurgeOptions, StoredMessage, Streams};
 
-/// A table that each account has. Its owner creates the stream, with one message per subject.
+/// Describes a table that each account has. Its owner creates the stream, with one message per subject.
 #[derive(Clone, Copy)]
 pub struct Schema {
     pub stream: &'static str,
     pub origin: Origin,
-    /// Without it, only nodes with a replica can read the table.
+    /// If `None`, only nodes with a replica can read the table.
     pub remote: Option<Remote>,
 }
 
@@ -71,7 +71,7 @@ impl Schema {
 }
 
 impl Table<'_> {
-    /// The row, at least as new as any write acknowledged before this call.
+    /// Returns the row, at least as new as any write acknowledged before this call.
     pub async fn get(self, key: &str) -> Result<Option<StoredMessage>, Error> {
         Ok(self.scan(Some(key)).collect().await?.pop())
     }

@@ -7,10 +7,10 @@ use crate::{Error, GetBatch, StoredMessage};
 
 /// Approximate size limit of a page of [`Mode::Last`].
 const PAGE_BYTES: usize = 8 << 20;
-/// The longest [`Mode::Wait`]. A call between nodes times out after ten seconds.
+/// Maximum wait in [`Mode::Wait`]. A call between nodes times out after ten seconds.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// The numbers are sent between nodes.
+/// The kind of read. The discriminants are sent between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     /// The next messages, in order.
@@ -27,7 +27,7 @@ pub enum Mode {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
     pub mode: Mode,
-    /// Filters; none: all subjects.
+    /// Subject filters; empty matches all subjects.
     pub subjects: Vec<Box<str>>,
     /// First sequence.
     pub from: u64,
@@ -46,7 +46,7 @@ pub struct Page {
     pub next: u64,
     /// The stream's last sequence at the start of the read.
     pub last_seq: u64,
-    /// There is more, or rows were replaced during the read.
+    /// The page is incomplete: more rows follow, or rows were replaced during the read.
     pub is_cut: bool,
 }
 
@@ -58,7 +58,7 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// The matching rows, or all, including every write acknowledged before the first read.
+    /// Scans the matching rows, or all without a filter, including every write acknowledged before the first read.
     pub fn scan(self, filter: Option<&str>) -> Scan<'a> {
         let query = Query {
             subjects: filter.into_iter().map(Box::from).collect(),
@@ -171,7 +171,7 @@ impl Scan<'_> {
         Ok(self.page.next())
     }
 
-    /// For filters that match few rows.
+    /// Loads all rows into memory. Use it only with filters that match few rows.
     pub async fn collect(mut self) -> Result<Vec<StoredMessage>, Error> {
         let mut rows = Vec::new();
         while let Some(row) = self.next().await? {

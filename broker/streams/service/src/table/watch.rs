@@ -33,7 +33,7 @@ impl Schema {
 }
 
 impl Watch {
-    /// Waits for up to `most` rows. Returns none if only the position advanced, or a remote read timed out. Cancel safe.
+    /// Waits for up to `limit` rows. Returns none if only the position advanced, or a remote read timed out. Cancel safe.
     ///
     /// # Errors
     /// As [`Tail::next`]. After [`Error::NotAvailable`], watch again from [`position`](Watch::position).

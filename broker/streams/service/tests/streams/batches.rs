@@ -1,11 +1,11 @@
-//! Many messages at once.
+//! Batch gets.
 
 use std::time::Duration;
 
 use crate::common::{ACCOUNT, Bench};
 use mainstem_streams::{BatchEnd, Clock, Error, GetBatch, StoredMessage};
 
-/// All messages of a batch, and the largest piece of it.
+/// Reads a whole batch. Returns its messages, its trailer, and the payload size of its largest piece.
 async fn read(bench: &Bench, get: &GetBatch) -> (Vec<StoredMessage>, BatchEnd, usize) {
     let mut batch = bench.streams.get_batch(ACCOUNT, "S", get).await.unwrap();
     let (mut all, mut largest) = (Vec::new(), 0);
@@ -124,7 +124,7 @@ async fn the_last_of_each_subject_is_as_it_was_before_a_time() {
         up_to_ns: Some(up_to_ns),
         ..GetBatch::default()
     };
-    // A message of just that time is not among them.
+    // A message stored at exactly that time is excluded.
     for (at_ns, expected) in [
         (times[0] - 1, vec![]),
         (times[0], vec![]),
@@ -200,7 +200,7 @@ async fn the_last_messages_of_any_number_of_subjects_are_read_piece_by_piece() {
         }
     }
     let bench = bench.restart().await;
-    // It is in RAM, and its row says something else.
+    // The subject's cached state is now newer than its stored row.
     bench.publish("S", "S.0", "y").await.unwrap();
     let get = GetBatch {
         subjects: vec!["S.*".into()],
@@ -208,7 +208,7 @@ async fn the_last_messages_of_any_number_of_subjects_are_read_piece_by_piece() {
         ..GetBatch::default()
     };
     let mut batch = bench.streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
-    // One that comes again meanwhile is behind the end, and what it replaces is gone.
+    // A subject that is overwritten meanwhile is skipped: its new message is past the end, and the old one is removed.
     bench.publish("S", "S.50000", "y").await.unwrap();
     let (mut all, mut most) = (Vec::new(), 0);
     loop {

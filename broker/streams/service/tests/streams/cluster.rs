@@ -1,4 +1,4 @@
-//! Three nodes in one process, over real sockets: streams through any of them.
+//! Streams on a three-node cluster in one process, over real sockets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ async fn a_stream_with_three_replicas_takes_publishes_through_any_node() {
             assert_eq!(stored.seq, round * 3 + at as u64 + 1);
         }
     }
-    // All replicas hold them, and say the same.
+    // All replicas have the messages and report the same state.
     for node in &nodes {
         until("the replica has all", async || {
             let get = GetMessage::Seq(30);
@@ -47,7 +47,7 @@ async fn a_stream_with_three_replicas_takes_publishes_through_any_node() {
     }
 }
 
-/// Nodes become members one after the other. Nobody who creates or changes a stream has to know of that.
+/// Nodes join one by one, which must be invisible to a client that creates or updates a stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_wants_replicas_at_once_waits_for_nodes_that_join() {
     let (plan, listeners) = Plan::listeners(3);
@@ -75,7 +75,7 @@ async fn who_wants_replicas_at_once_waits_for_nodes_that_join() {
     };
     let (changed, replicated, others) = tokio::join!(changed, replicated, others);
     for outcome in [changed, replicated] {
-        // On a busy machine they may join later than anybody waits.
+        // On a busy machine, the nodes may join only after the request has timed out.
         let is_late = asked.elapsed() > Duration::from_secs(3);
         assert!(is_late || !matches!(outcome, Err(Error::NoSuitablePeers)));
     }
@@ -96,7 +96,7 @@ async fn a_stream_with_one_replica_takes_publishes_through_any_node() {
             assert_eq!(stored.seq, at as u64 + 1);
         }
     }
-    // They are spread, and a list has all of them.
+    // The streams are on different nodes, and a list includes all of them.
     let places: std::collections::BTreeSet<_> = ["A", "B", "C"]
         .map(|name| format!("{:?}", nodes[0].streams().place(ACCOUNT, name)))
         .into();
@@ -187,19 +187,19 @@ async fn a_consumer_goes_on_when_its_leader_is_gone() {
         streams.pull(ACCOUNT, "S", "c", request.clone()).unwrap();
         tokio::select! {
             got = outlet.take(10) => break got,
-            // The lead went on to the node that should have it: a front hands the request over.
+            // Leadership moved on to the preferred node. Resubmit the request, as a frontend would.
             (_, said) = outlet.passed_on() => match said {
                 Said::Pull(passed_on) => request = passed_on,
                 Said::Ack(_) => panic!("all acknowledgements were confirmed"),
             },
         }
     };
-    // What was confirmed is not delivered again.
+    // Confirmed acknowledgements prevent redelivery.
     assert_eq!(
         got.iter().map(|message| message.seq).collect::<Vec<_>>(),
         (11..=20).collect::<Vec<_>>()
     );
-    // Publishing goes on, and the one that comes back has all of it.
+    // Publishing continues, and the restarted node catches up.
     for node in &nodes {
         node.bench.publish("S", "S.b", "later").await.unwrap();
     }
@@ -262,16 +262,17 @@ async fn what_is_told_of_a_consumer_is_committed() {
     let got = node.bench.outlet.take(1).await;
     let others = nodes.into_iter().map(Node::leave);
     futures_util::future::join_all(others).await;
-    // Nobody else will ever know of this.
+    // Without a quorum, this acknowledgement cannot commit.
     node.bench.ack("S", "c", &got[0], AckKind::Ack);
     let info = node.streams().consumer_info(ACCOUNT, "S", "c").await;
     assert_eq!(info.map(|info| info.ack_floor.stream), Err(Error::NotAvailable));
     node.leave().await;
 }
 
-/// Publishes numbers through a node, some at once, until it is told to stop; returns where those stand that were acknowledged.
+/// Publishes increasing numbers through a node in pipelined bursts, until `stop` is set. Returns the sequence and payload of
+/// each acknowledged message.
 async fn publish_until(node: &Node, publisher: usize, stop: &AtomicBool) -> Vec<(u64, String)> {
-    /// What was under way when the lead changed may get no answer.
+    /// Publishes in flight during a leader change may get no response.
     const ANSWER: Duration = Duration::from_secs(2);
     let (mut acknowledged, mut number) = (Vec::new(), 0);
     while !stop.load(Ordering::Relaxed) {
@@ -355,7 +356,7 @@ async fn what_one_publishes_stays_in_order_while_the_lead_is_handed_over() {
     }
 }
 
-/// Has another node lead a stream's group; returns the one that led.
+/// Transfers leadership of a stream's group, and returns the former leader.
 async fn hand_over<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
     loop {
         let leads = leader(nodes, stream).await;
@@ -381,7 +382,7 @@ async fn a_consumer_goes_on_where_it_was_when_the_lead_is_handed_over() {
         let payload = number.to_string();
         nodes[0].bench.publish("S", "S.a", &payload).await.unwrap();
     }
-    // From now on nobody hands the lead back.
+    // A requested transfer pins leadership, so that balancing does not interfere.
     hand_over(&nodes, "S").await;
     let node = leader(&nodes, "S").await;
     node.bench.consumer("S", "c", |_| ()).await;
@@ -401,7 +402,7 @@ async fn a_consumer_goes_on_where_it_was_when_the_lead_is_handed_over() {
         for got in &got[1..4] {
             node.bench.ack_sync("S", "c", got).await;
         }
-        // What comes to the one that led is for the one that leads, and so is what it could not commit any more.
+        // The former leader forwards new acknowledgements to its successor, and also those that it could not commit.
         before.bench.ack("S", "c", &got[4], AckKind::Ack);
         let floor = async || {
             let info = node.streams().consumer_info(ACCOUNT, "S", "c").await;
@@ -412,7 +413,7 @@ async fn a_consumer_goes_on_where_it_was_when_the_lead_is_handed_over() {
             let Said::Ack(ack) = said else {
                 panic!("{said:?} of {consumer}")
             };
-            // It may be of an earlier round.
+            // The acknowledgement may be from an earlier round.
             let got = all.iter().find(|got| got.seq == ack.stream_seq).unwrap();
             node.bench.ack_sync("S", &consumer, got).await;
         }
@@ -448,7 +449,7 @@ async fn what_may_be_delivered_once_is_delivered_however_often_the_lead_is_hande
         for got in &got {
             node.bench.ack_sync("S", "c", got).await;
         }
-        // The second time the engine has hardly begun.
+        // The second transfer happens when the engine has barely started.
         hand_over(&nodes, "S").await;
         hand_over(&nodes, "S").await;
     }
@@ -499,14 +500,14 @@ async fn a_push_consumer_is_at_work_whoever_was_asked_for_it() {
     known(&nodes, "S").await;
     let leads = leader(&nodes, "S").await;
     leads.bench.publish("S", "S.a", "x").await.unwrap();
-    // As one that led the group a moment ago: what it is told goes to the next leader.
+    // Use a follower, as if it had just lost leadership: its commands are forwarded to the leader.
     let other = nodes.iter().find(|node| !std::ptr::eq(*node, leads)).unwrap();
     let get = GetMessage::Seq(1);
     other.streams().get_message(ACCOUNT, "S", get).await.unwrap();
     let created = other
         .bench
         .try_consumer("S", "c", |config| config.deliver_subject = "d".into());
-    // The front asks the next leader again, which finds it.
+    // A frontend would retry at the leader, which has the consumer.
     assert_eq!(created.await.err(), Some(Error::NotAvailable));
     assert_eq!(leads.bench.outlet.take(1).await[0].to, "d");
     for node in nodes {

@@ -1,4 +1,4 @@
-//! Consumers at work: what idleness, crashes and removals leave them with.
+//! Consumer delivery state across idle periods, crashes and message removal.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use crate::common::{ACCOUNT, Bench, Got};
 use mainstem_streams::config::{AckPolicy, DeliverPolicy, Retention};
 use mainstem_streams::{AckKind, Advisory, PurgeOptions};
 
-/// Lets time pass until the consumer has no runtime state any more.
+/// Advances the clock until the consumer's runtime state is evicted.
 pub async fn idle(bench: &Bench, stream: &str, name: &str) {
-    // First it tells what is not committed yet. Whoever is asked has seen the time before.
+    // The consumer commits its progress first. Each info request makes the engine observe the new time.
     for _ in 0..4 {
         bench.consumer_info(stream, name).await;
         bench.clock.advance(Duration::from_secs(31));
@@ -190,7 +190,7 @@ async fn what_newer_messages_replace_is_not_waited_for() {
         bench.publish("S", "S.a", "x").await.unwrap();
         assert_eq!(seqs(&bench.outlet.take(1).await), [(seq, 1)]);
     }
-    // More than are named one by one.
+    // Too many deletions to be tracked individually.
     bench.fill("S", "S.a", 3_000).await;
     let mut last = 0;
     while last < 3_019 {
@@ -280,7 +280,7 @@ async fn a_push_consumer_is_at_work_after_a_restart() {
     bench
         .consumer("S", "c", |config| config.deliver_subject = "d".into())
         .await;
-    // It is removed at the start, before the names are known: the consumers of the group are taken up meanwhile.
+    // Startup deletes this one before streams are registered, so the engine loads the group's consumers early.
     bench.consumer("S", "m", |config| config.mem_storage = true).await;
     let bench = bench.restart().await;
     bench.fill("S", "S.a", 1).await;
@@ -296,7 +296,7 @@ async fn what_comes_after_a_crash_was_not_delivered_before_it() {
     bench.pull("S", "once", "inbox", 1);
     bench.outlet.take(1).await;
     let bench = bench.crash().await;
-    // Its consumers are at work when this is answered, and at rest some time later.
+    // The consumer is active once an info request returns, and is evicted later.
     idle(&bench, "S", "once").await;
     bench.fill("S", "S.a", 2).await;
     bench.pull("S", "once", "inbox", 2);
@@ -493,7 +493,7 @@ async fn what_was_put_off_is_so_after_a_restart() {
     bench.ack("S", "c", &got[0], AckKind::Nak { delay_ns });
     bench.clock.advance(Duration::from_secs(20));
     bench.ack("S", "c", &got[1], AckKind::Progress);
-    // Both are handled when this is answered.
+    // The response shows that both acknowledgements were processed.
     bench.consumer_info("S", "c").await;
     let bench = bench.restart().await;
     bench.pull("S", "c", "inbox", 3);

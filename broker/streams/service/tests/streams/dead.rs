@@ -1,4 +1,4 @@
-//! Queues whose messages die: of age, of too many behind them, of too many deliveries, or because a client rejects them.
+//! Dead-lettering in queues: by age, queue length, delivery count, or rejection.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,11 +11,11 @@ use crate::common::{ACCOUNT, Bench, Got};
 use mainstem_streams::config::Retention;
 use mainstem_streams::{AckKind, Cause, OWNED_KEY};
 
-/// Entries take some moments of the clock: no limit is as near as that.
+/// Large enough that the linger time which proposals add to the clock does not matter.
 const AGE: Duration = Duration::from_secs(1_000);
 const STEP: Duration = Duration::from_secs(300);
 const CLIENTS: [&str; 2] = ["a", "b"];
-/// Those of a higher rank come later.
+/// One subject per priority, lowest first.
 const SUBJECTS: [&str; 3] = ["Q.a", "Q.b", "Q.c"];
 
 async fn queue(policy: &[(&str, String)]) -> Bench {
@@ -50,7 +50,7 @@ async fn take(bench: &Bench, inbox: &str, count: usize) -> Vec<Got> {
 
 #[derive(Clone, Copy, Debug)]
 enum Act {
-    /// So many, of a rank.
+    /// Message count and priority.
     Publish(u64, usize),
     Take(usize, usize),
     Ack(usize),
@@ -77,27 +77,27 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
     proptest::collection::vec(act, 1..40)
 }
 
-/// What a queue should be.
+/// The expected state of the queue.
 #[derive(Default)]
 struct Model {
     max_msgs: Option<u64>,
     max_deliver: Option<u64>,
     now: Duration,
-    /// Of all messages that there were.
+    /// The priority of every message published, in sequence order.
     ranks: Vec<usize>,
-    /// With when they came and how often they were delivered.
+    /// Ready messages in delivery order, each with its publish time and delivery count.
     ready: BTreeMap<(Reverse<usize>, u64), (Duration, u64)>,
     held: Vec<(Got, Duration)>,
     dead: Vec<(u64, Cause)>,
 }
 
 impl Model {
-    /// Its place.
+    /// Returns a message's sort key in `ready`.
     fn place(&self, seq: u64) -> (Reverse<usize>, u64) {
         (Reverse(self.ranks[seq as usize - 1]), seq)
     }
 
-    /// The next messages for somebody. Those that are too old die on their way.
+    /// Takes the next messages to deliver. Expired ones that reach the head are dead-lettered.
     fn next(&mut self, count: usize) -> Vec<(u64, Duration, u64)> {
         let mut next = Vec::new();
         while next.len() < count
@@ -228,7 +228,7 @@ async fn run(
                 prop_assert_eq!(died, model.dead.len() as u64);
                 bench = bench.restart().await;
                 bench.consumer_info("Q", "c").await;
-                // Nobody says that he has something.
+                // No client claims its deliveries within the grace period, so they are requeued.
                 bench.clock.advance(Duration::from_secs(3));
                 model.now += Duration::from_secs(3);
                 model.dead.clear();
@@ -286,7 +286,7 @@ async fn letters_that_nobody_takes_come_again() {
     bench.fill("Q", "Q.a", 2).await;
     let expected = [(1, Cause::TooMany)];
     assert_eq!(bench.outlet.some_letters().await, expected);
-    // Whoever reads does not get them.
+    // Dead messages are not delivered, even while their letters are unsettled.
     assert_eq!(take(&bench, "a", 1).await[0].seq, 2);
     bench.clock.advance(Duration::from_secs(2));
     assert_eq!(bench.outlet.some_letters().await, expected);
@@ -320,7 +320,7 @@ async fn who_rejects_a_message_hears_when_it_is_safe() {
 #[tokio::test]
 async fn bytes_of_what_clients_have_do_not_count() {
     let bench = queue(&[("max_bytes", "100".into())]).await;
-    // Each counts 30 bytes besides its own.
+    // Each message counts 30 bytes of overhead.
     for payload in ["1", "2", "3"] {
         bench.publish("Q", "Q.a", payload).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Who publishes is told what became of it, and nobody else.
+//! Publish outcomes go only to the frontend that published.
 
 use std::sync::{Arc, OnceLock};
 
@@ -46,7 +46,7 @@ async fn who_can_not_stop_waiting_is_told_that_nobody_knows() {
     let left = bench.send("S", "S.a", "y", Default::default());
     let told = bench.send_of(FrontId::MQTT, "S", "S.a", "y", Default::default());
     assert_eq!(bench.outlet.outcome(told).await, Err(Error::OutcomeUnknown));
-    // What comes later is refused, and all before it has been told by then.
+    // The next publish is refused. By then, all earlier outcomes have been reported.
     let refused = bench.publish("S", "S.a", "z").await;
     assert_eq!(refused, Err(Error::NotAvailable));
     assert_eq!(bench.outlet.told(left), None);

@@ -1,4 +1,4 @@
-//! A state that is damaged: what the doctor makes of it, where the log has everything, and where it does not.
+//! Repair of a damaged state store, with a complete log and with a partly reclaimed one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,7 @@ fn options() -> Options {
     options
 }
 
-/// A stream of messages that stay; returns them by sequence.
+/// Fills a stream with messages that are retained, and returns their payloads by sequence.
 async fn filled(bench: &Bench) -> BTreeMap<u64, String> {
     bench
         .stream("kept", |config| config.max_msgs_per_subject = 1)
@@ -38,7 +38,7 @@ async fn filled(bench: &Bench) -> BTreeMap<u64, String> {
     kept
 }
 
-/// Messages that do not stay, until segments of the log have been cleaned away.
+/// Publishes short-lived messages until log segments have been reclaimed.
 async fn churn(bench: &Bench) {
     bench.stream("churn", |config| config.max_msgs = 1).await;
     let payload = "c".repeat(20_000);
@@ -56,7 +56,7 @@ fn largest_table(folder: &Path) -> PathBuf {
         .unwrap()
 }
 
-/// Flips a bit at a part (of 100) of the largest file of the state, and gives up what that loses.
+/// Flips a bit `percent` of the way through the largest state file, then repairs the store. Returns the loss report.
 async fn damage_and_mend(folder: &Path, percent: usize) -> Vec<String> {
     let table = largest_table(folder);
     let mut bytes = fs::read(&table).unwrap();
@@ -74,7 +74,7 @@ async fn damage_and_mend(folder: &Path, percent: usize) -> Vec<String> {
     said.unwrap()
 }
 
-/// What is there is what was stored, and counts agree with it. Returns how many messages there are.
+/// Checks that the surviving messages are intact and that the stream's counts match. Returns their number.
 async fn check(bench: &Bench, kept: &BTreeMap<u64, String>) -> u64 {
     let mut found = 0;
     for (seq, payload) in kept {

@@ -1,4 +1,4 @@
-//! The service on real stores, alone and on several nodes. One program: what it links is large.
+//! Integration tests of the service on real stores, standalone and clustered. They share one binary, because linking is slow.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
 mod accounts;

@@ -1,4 +1,4 @@
-//! Streams that move between groups while they are at work.
+//! Moves of streams between groups while they are in use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use mainstem_streams::{AckKind, ConsumerInfo, Error, GetMessage, InfoOptions, St
 use crate::common::{ACCOUNT, Bench};
 use crate::nodes::{Node, create, known, leader, three, until};
 
-/// The stream as whoever leads it says.
+/// Fetches the stream's info from its leader.
 async fn info(nodes: &[Node], stream: &str) -> Option<StreamInfo> {
     let node = leader(nodes, stream).await;
     let options = InfoOptions {
@@ -21,7 +21,7 @@ async fn info(nodes: &[Node], stream: &str) -> Option<StreamInfo> {
     node.streams().stream_info(ACCOUNT, stream, &options).await.ok()
 }
 
-/// Has a stream so many replicas.
+/// Changes a stream's replica count.
 async fn replicate(nodes: &[Node], stream: &str, replicas: i32) {
     until("the update is taken", async || {
         let Some(before) = info(nodes, stream).await else {
@@ -35,7 +35,7 @@ async fn replicate(nodes: &[Node], stream: &str, replicas: i32) {
     .await;
 }
 
-/// Waits until it has them, in a group that serves it.
+/// Waits until the stream is served by a group with this many replicas.
 async fn moved(nodes: &[Node], stream: &str, replicas: i32) {
     until("the stream has moved", async || {
         let has = |info: &StreamInfo| {
@@ -49,7 +49,7 @@ async fn moved(nodes: &[Node], stream: &str, replicas: i32) {
     .await;
 }
 
-/// All that can be seen of a stream.
+/// A stream's observable state.
 #[derive(Debug, PartialEq)]
 struct Seen {
     state: String,
@@ -146,7 +146,7 @@ async fn what_a_stream_is_moves_with_it() {
         replicate(&nodes, "S", replicas).await;
         moved(&nodes, "S", replicas).await;
         assert_eq!(seen(&nodes, "S").await, before, "{replicas}");
-        // What has an id is not stored again, through any node.
+        // Message IDs moved too, so a duplicate is detected through any node.
         for node in &nodes {
             let again = node
                 .bench
@@ -171,8 +171,8 @@ async fn what_a_stream_is_moves_with_it() {
     leave_all(nodes).await;
 }
 
-/// Publishes through a node until it is told to stop; returns what was acknowledged, in order, and the longest time without an
-/// acknowledgement.
+/// Publishes through a node until `stop` is set. Returns the acknowledged messages in order, and the longest gap between
+/// acknowledgements.
 async fn publish_until(
     bench: &Bench,
     stream: &str,
@@ -182,7 +182,7 @@ async fn publish_until(
     let (mut acknowledged, mut longest, mut last) = (Vec::new(), Duration::ZERO, Instant::now());
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
-        // Several at once: their order has to stay.
+        // Pipeline several publishes, to check that their order is kept.
         let sent: Vec<_> = (0..8)
             .map(|_| {
                 number += 1;
@@ -245,7 +245,7 @@ async fn publishers_see_nothing_of_a_move_but_a_pause() {
     let state = info(&nodes, "S").await.unwrap().state;
     assert_eq!(state.msgs, 3000 + seen.len() as u64);
     let node = leader(&nodes, "S").await;
-    // Each is there once, and nothing else; some are looked at.
+    // The count shows that nothing was lost or duplicated. Spot-check the payloads.
     for (seq, payload) in seen.into_iter().step_by(61) {
         let got = node
             .streams()

@@ -1,4 +1,4 @@
-//! Consumers whose deliveries belong to whoever got them.
+//! Consumers whose deliveries are owned by the inbox that received them.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::common::{Bench, Got};
 use mainstem_streams::config::Retention;
 use mainstem_streams::{AckKind, OWNED_KEY, Window};
 
-/// A queue with five messages.
+/// Creates a queue with five messages.
 async fn queue() -> Bench {
     let bench = Bench::new().await;
     bench
@@ -29,7 +29,7 @@ async fn take(bench: &Bench, inbox: &str, count: usize) -> Vec<Got> {
     got
 }
 
-/// Acknowledges as an owner does, and waits until that is committed.
+/// Acknowledges as the delivery's owner, and waits for the commit.
 async fn done(bench: &Bench, got: &Got) {
     let reply = format!("{}.{}", got.to, got.seq);
     bench.ack_with("Q", "c", got, AckKind::Ack, Some(&reply));
@@ -57,14 +57,14 @@ async fn what_a_client_had_comes_first_and_in_order_when_it_is_gone() {
 async fn who_has_a_message_no_more_has_no_say() {
     let bench = queue().await;
     let of_a = take(&bench, "a", 2).await;
-    // The later one first.
+    // Requeue in reverse order.
     bench.ack("Q", "c", &of_a[1], AckKind::Nak { delay_ns: 0 });
     bench.ack("Q", "c", &of_a[0], AckKind::Nak { delay_ns: 0 });
     let of_b = take(&bench, "b", 2).await;
     assert_eq!(seqs(&of_b), [(1, 2), (2, 2)]);
     bench.ack_with("Q", "c", &of_a[0], AckKind::Nak { delay_ns: 0 }, Some("heard"));
     assert_eq!(bench.outlet.confirmation().await, "heard");
-    // Nor is it done before the other one says so.
+    // A former owner's ack is not confirmed until the current owner acknowledges.
     bench.ack_with("Q", "c", &of_a[0], AckKind::Ack, Some("a.early"));
     done(&bench, &of_b[0]).await;
     done(&bench, &of_a[0]).await;
@@ -76,7 +76,7 @@ async fn behind_a_crash_a_message_stays_with_those_who_say_that_they_have_it() {
     let bench = queue().await;
     let of_a = take(&bench, "a", 2).await;
     take(&bench, "b", 1).await;
-    // What was delivered before is committed with it.
+    // This acknowledgement also commits the earlier deliveries.
     let last = take(&bench, "b", 1).await;
     done(&bench, &last[0]).await;
     let bench = bench.crash().await;
@@ -94,7 +94,7 @@ async fn behind_a_crash_a_message_stays_with_those_who_say_that_they_have_it() {
     assert_eq!(seqs(&take(&bench, "c", 2).await), [(1, 2), (2, 2)]);
 }
 
-/// Asks as a reader does that has room for so many behind what it has seen.
+/// Sends a pull request with a window of `credit` messages after delivery `seen`.
 fn ask(bench: &Bench, inbox: &str, batch: u64, (seen, room): (u64, u64)) {
     bench.pull_with("Q", "c", inbox, |request| {
         request.batch = batch;

@@ -1,4 +1,4 @@
-//! Who reads old messages holds up nobody: the disk does not answer until a publish to another stream was answered.
+//! Reads of old messages must not block publishes. Each test stalls the disk until a publish to another stream is acknowledged.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,10 +9,10 @@ use mainstem_streams::{GetBatch, GetMessage, InfoOptions};
 use crate::common::gate::Gate;
 use crate::common::{ACCOUNT, Bench};
 
-/// The group of synced file streams of a node that is alone.
+/// A standalone node's group for fsynced streams.
 const GROUP: GroupId = GroupId(1);
 
-/// A service with a stream of old messages of two subjects, and another stream.
+/// Starts a service with a stream of old messages on two subjects, and a second stream.
 async fn bench() -> (Bench, Arc<Gate>) {
     let gate = OnceLock::new();
     let bench = Bench::simulated(|log| Arc::clone(gate.get_or_init(|| Gate::new(log))) as Arc<dyn LogStore>);
@@ -26,7 +26,7 @@ async fn bench() -> (Bench, Arc<Gate>) {
     (bench, gate.into_inner().unwrap())
 }
 
-/// Reads, and publishes when the read has come to the disk. What was read comes when the publish is answered.
+/// Runs `read`, and publishes while it is blocked on the disk. The disk is released once the publish is acknowledged.
 async fn read_and_publish<R>(bench: &Bench, gate: &Gate, read: impl Future<Output = R>) -> R {
     gate.close(GROUP);
     let publish = async {

@@ -15,7 +15,7 @@ async fn streams_grow_when_the_third_node_joins() {
     }
     let streams = nodes[0].streams().clone();
     until("two nodes are known", async || streams.nodes().len() == 2).await;
-    // As an earlier release left them: without a wanted count.
+    // Streams as an earlier release created them, without a wanted count.
     create(&nodes[0], "$QUEUE_old", 1).await;
     let topic = |name: &str| StreamConfig {
         name: name.into(),

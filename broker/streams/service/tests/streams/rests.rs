@@ -1,4 +1,4 @@
-//! What a consumer gets, against a small model that knows nothing of rests: it may rest, and the node start again, at any point.
+//! Model test: deliveries do not depend on when a consumer is evicted for idleness, or the node restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,18 +16,18 @@ const HOUR_NS: i64 = 3_600_000_000_000;
 #[derive(Clone, Debug)]
 enum Step {
     Publish(usize),
-    /// So many more than are to be delivered again.
+    /// Pulls all pending redeliveries plus this many new messages.
     Pull(u64),
-    /// Which of those that wait for it.
+    /// Acknowledges the unacknowledged message at this index.
     Ack(usize),
     Nak(usize),
     Delete(u64),
-    /// Below a sequence, or all but so many, or a subject, or all.
+    /// The purge variants: below a sequence, all but the newest, one subject, or everything.
     PurgeBelow(u64),
     PurgeBut(u64),
     PurgeSubject(usize),
     Purge,
-    /// All that is there gets too old.
+    /// Advances the clock until all messages expire.
     Age,
     Rest,
     Restart,
@@ -50,7 +50,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What the stream and the consumer are.
+/// The stream and consumer configuration of one run.
 #[derive(Clone, Debug)]
 struct Kind {
     policy: DeliverPolicy,
@@ -89,10 +89,10 @@ fn kind() -> impl Strategy<Value = Kind> {
     })
 }
 
-/// A message that was delivered.
+/// An unacknowledged delivery.
 struct Delivered {
     got: Got,
-    /// It is to come again.
+    /// The message awaits redelivery.
     again: bool,
 }
 
@@ -100,9 +100,9 @@ struct Model {
     kind: Kind,
     messages: BTreeMap<u64, &'static str>,
     last_seq: u64,
-    /// Of what was there when the consumer was made: the messages that it is to get.
+    /// The messages that existed at the consumer's creation and that it must receive.
     first: BTreeSet<u64>,
-    /// The last sequence then.
+    /// The stream's last sequence at the consumer's creation.
     made_at: u64,
     delivered: u64,
     unacked: BTreeMap<u64, Delivered>,
@@ -138,7 +138,7 @@ impl Model {
         self.unacked.remove(&seq);
     }
 
-    /// The consumer is made now.
+    /// Creates the consumer in the model.
     fn make(&mut self) {
         let matching = self.messages.iter().filter(|(_, subject)| self.matches(subject));
         let matching: Vec<u64> = matching.map(|(seq, _)| *seq).collect();
@@ -159,7 +159,7 @@ impl Model {
         };
     }
 
-    /// Messages that were not delivered yet.
+    /// Iterates over the messages that the consumer has yet to receive for the first time.
     fn fresh(&self) -> impl Iterator<Item = u64> {
         let since = self.messages.range(self.delivered + 1..);
         let wanted = since.filter(|(seq, subject)| match **seq <= self.made_at {
@@ -169,7 +169,7 @@ impl Model {
         wanted.map(|(seq, _)| *seq)
     }
 
-    /// What `more` than the messages that come again are.
+    /// Returns the expected deliveries: all redeliveries, then up to `more` new messages.
     fn next(&self, more: u64) -> Vec<(u64, u64)> {
         let again = self.unacked.iter().filter(|(_, unacked)| unacked.again);
         let mut next: Vec<_> = again
@@ -180,8 +180,8 @@ impl Model {
         next
     }
 
-    /// It would be another message's turn if this one was gone: the consumer began with the last ones of subjects, and an earlier
-    /// one is left. Nothing tells then, after a start, that the consumer did not begin with that.
+    /// Whether deleting `seq` would expose an earlier message of its subject to a last-per-subject consumer. After a restart
+    /// that message would be delivered instead, which is a known limitation.
     fn is_stand_in_left(&self, seq: u64) -> bool {
         let is_first = seq > self.delivered && self.first.contains(&seq);
         let is_earlier = |subject: &&str| self.of_subject(subject)[0] < seq;
@@ -248,7 +248,7 @@ impl Run {
             (request.batch, request.expires_ns) = (batch, 1_000_000_000);
         });
         let mut got = self.bench.outlet.take(expected.len()).await;
-        // Those that come again do so in any order.
+        // Redeliveries can arrive in any order.
         got[..again].sort_by_key(|got| got.seq);
         let seqs: Vec<_> = got.iter().map(|got| (got.seq, got.delivered)).collect();
         assert_eq!(seqs, expected);
@@ -257,7 +257,7 @@ impl Run {
             let delivered = Delivered { got, again: false };
             self.model.unacked.insert(delivered.got.seq, delivered);
         }
-        // The request is handled when this is answered, and then its time is over.
+        // The info response shows that the pull was processed. Then let it expire.
         self.bench.consumer_info("S", "c").await;
         if (expected.len() as u64) < batch {
             self.bench.clock.advance(std::time::Duration::from_secs(2));
@@ -356,7 +356,7 @@ impl Run {
             Step::Age => self.age().await,
             Step::Rest => idle(&self.bench, "S", "c").await,
             Step::Restart => {
-                // What was said before is handled when this is answered.
+                // The info response shows that all earlier input was processed.
                 self.bench.consumer_info("S", "c").await;
                 self.bench = self.bench.restart().await;
             }

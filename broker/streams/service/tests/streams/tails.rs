@@ -1,4 +1,4 @@
-//! Streams that are read as they grow.
+//! Tails: following a stream as it grows.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -11,13 +11,13 @@ use crate::common::gate::Gate;
 use crate::common::{ACCOUNT, Bench};
 use crate::nodes::{create, known, leader, three, until};
 
-/// The group of synced file streams of a node that is alone.
+/// A standalone node's group for fsynced streams.
 const GROUP: GroupId = GroupId(1);
 
-/// How long a test waits for a message.
+/// Timeout for an expected message.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What comes next. A wake-up that is lost ends the test.
+/// Reads the next messages. A lost wake-up fails the test with a timeout.
 async fn next(tail: &mut Tail, most: usize) -> Result<Vec<StoredMessage>, Error> {
     tokio::time::timeout(PATIENCE, tail.next(most)).await.unwrap()
 }
@@ -26,7 +26,7 @@ fn seqs(messages: &[StoredMessage]) -> Vec<u64> {
     messages.iter().map(|message| message.seq).collect()
 }
 
-/// Reads so many messages.
+/// Reads exactly `count` messages.
 async fn take(tail: &mut Tail, count: usize) -> Vec<StoredMessage> {
     let mut taken = Vec::new();
     while taken.len() < count {
@@ -54,20 +54,20 @@ async fn a_tail_gives_what_is_there_and_then_what_comes() {
     assert_eq!((&*first[0].subject, &*first[0].payload), (&b"S.a"[..], &b"2"[..]));
     assert_eq!(tail.position(), 7);
     assert_eq!(seqs(&take(&mut tail, 3).await), [7, 8, 9]);
-    // Who stops waiting misses nothing.
+    // Cancelling a wait loses no message.
     let waited = tokio::time::timeout(Duration::from_millis(5), tail.next(9)).await;
     assert!(waited.is_err());
     assert_eq!(tail.position(), 11);
     let (got, stored) = join(next(&mut tail, 9), bench.publish("S", "S.b", "new")).await;
     assert_eq!((seqs(&got.unwrap()), stored.unwrap().seq), (vec![11], 11));
-    // One that begins behind the end waits for just that.
+    // A tail that starts past the end waits for exactly that sequence.
     let mut ahead = bench.streams.tail(ACCOUNT, "S", 14).unwrap();
     let (got, ()) = join(next(&mut ahead, 9), bench.fill("S", "S.a", 3)).await;
     assert_eq!(seqs(&got.unwrap()), [14]);
     bench.stop().await;
 }
 
-/// One message at a time, which is sent when the one before was seen.
+/// Sends one message at a time, each after the previous one was read, so that every read needs a wake-up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_message_wakes_those_who_wait_for_it() {
     let bench = Bench::new().await;
@@ -83,7 +83,7 @@ async fn each_message_wakes_those_who_wait_for_it() {
         for tail in &mut tails {
             assert_eq!(seqs(&next(tail, 9).await.unwrap()), [seq]);
         }
-        // Where nobody follows any more, and then somebody does.
+        // Also cover going from no watchers to one.
         if seq % 10 == 0 {
             tails.clear();
             bench.publish("T", "T.a", "x").await.unwrap();
@@ -135,7 +135,7 @@ async fn a_tail_that_reads_old_messages_holds_up_no_publish() {
     };
     let (read, ()) = join(next(&mut tail, 100), publish).await;
     assert!(!gate.gave_up(), "the publish waited for the disk");
-    // Entries of 512 KiB are read together.
+    // One read covers 512 KiB of entries.
     assert_eq!(seqs(&read.unwrap()), (1..=9).collect::<Vec<_>>());
     assert_eq!(seqs(&take(&mut tail, 11).await), (10..=20).collect::<Vec<_>>());
     bench.stop().await;

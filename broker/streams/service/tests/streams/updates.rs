@@ -1,14 +1,14 @@
-//! Streams that are changed in a cluster.
+//! Stream updates in a cluster.
 
 use mainstem_streams::config::StreamConfig;
 
 use crate::common::ACCOUNT;
 use crate::nodes::{create, known, three};
 
-/// Few answers overtake the replica of the node that waits for them.
+/// Many updates are needed, because a response only rarely overtakes the local replica.
 const UPDATES: u64 = 300;
 
-/// One that follows stands for one that led when it was asked.
+/// Updating through a follower simulates a leader that was deposed during the request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_update_is_answered_with_what_it_made_through_any_node() {
     let (_plan, nodes) = three().await;

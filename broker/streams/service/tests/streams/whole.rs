@@ -1,4 +1,4 @@
-//! Records that hold many messages: read whole, and one by one; and messages that are stored in order or not at all.
+//! Batch records, read whole and message by message; and write chains.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ async fn fetch(bench: &Bench, from: u64, bytes: u64) -> Vec<Fetched> {
     bench.streams.fetch(ACCOUNT, "S", from, bytes).await.unwrap()
 }
 
-/// The first and the last sequence of each record, what it holds, and what of it is gone.
+/// Returns each record's first and last sequence, content and deleted sequences.
 fn shown(fetched: &[Fetched]) -> Vec<(u64, u64, String, Vec<u64>)> {
     let one = |record: &Fetched| {
         let held = match &record.kept {
@@ -53,7 +53,7 @@ async fn records_are_read_whole_from_any_sequence_in_them() {
     assert_eq!((ends.start_seq, ends.stable_seq, ends.last_seq), (1, 6, 6));
     let missing = bench.streams.fetch(ACCOUNT, "T", 1, ALL).await;
     assert_eq!(missing, Err(Error::StreamNotFound));
-    // What is read from the disk is the same.
+    // Reading from disk gives the same result.
     let bench = bench.restart().await;
     assert_eq!(shown(&fetch(&bench, 1, ALL).await), all);
     bench.stop().await;
@@ -67,7 +67,7 @@ async fn removed_messages_are_named() {
     delete(&bench, 3).await;
     let left = shown(&fetch(&bench, 3, ALL).await);
     assert_eq!(left, [(1, 4, "a b c d".to_owned(), vec![3])]);
-    // The limit takes the first two.
+    // `max_msgs` removes the first two messages.
     bench.publish_whole("S", "S.a", "e f g h i").await;
     let left = shown(&fetch(&bench, 1, ALL).await);
     assert_eq!(left[0], (1, 4, "a b c d".to_owned(), vec![1, 2, 3]));
@@ -110,11 +110,11 @@ async fn consumers_get_the_messages_of_a_record_one_by_one() {
     let told: Vec<_> = got.iter().map(|got| (got.seq, &*got.payload)).collect();
     assert_eq!(told, expected);
     assert_eq!((&*got[1].subject, got[1].pending), ("S.a", 1003));
-    // One from the middle comes again.
+    // A message from the middle of a record can be redelivered.
     bench.ack("S", "c", &got[500], AckKind::Nak { delay_ns: 0 });
     let again = bench.outlet.take(1).await.remove(0);
     assert_eq!((again.seq, &*again.payload, again.delivered), (501, "499", 2));
-    // And to one that begins there.
+    // A consumer can also start in the middle of a record.
     let from = |config: &mut mainstem_streams::config::ConsumerConfig| {
         config.deliver_policy = DeliverPolicy::ByStartSequence;
         config.opt_start_seq = 700;
@@ -170,7 +170,7 @@ async fn a_stream_that_captures_nothing_is_one_all_the_same() {
     bench.pull("S", "c", "inbox", 3);
     let got = bench.outlet.take(3).await;
     assert!(got.iter().map(|got| &*got.payload).eq(["a", "b", "c"]));
-    // Nobody else has its name as a subject.
+    // The stream's name is not captured as a default subject, so another stream can use it.
     assert!(
         bench
             .try_stream("T", |config| config.subjects = vec!["S".into()])

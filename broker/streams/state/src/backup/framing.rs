@@ -57,12 +57,12 @@ impl Encoder {
         }
     }
 
-    /// The frames completed since the last call.
+    /// Takes the frames completed since the last call.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(self.frames.get_mut())
     }
 
-    /// The rest of the archive.
+    /// Appends the digest and returns the rest of the archive.
     pub fn finish(mut self) -> Vec<u8> {
         let digest = self.digest.clone().finish();
         self.push(Kind::Digest, digest.as_ref());
@@ -71,7 +71,7 @@ impl Encoder {
     }
 }
 
-/// Decompresses no more than the next record needs.
+/// Incremental archive decoder. Decompresses only as much as the next record needs.
 pub(super) struct Decoder {
     input: BytesMut,
     plain: BytesMut,
@@ -101,7 +101,7 @@ impl Decoder {
         self.input.is_empty() && self.plain.is_empty()
     }
 
-    /// `None`: more input is needed.
+    /// Returns the next record, or `None` if more input is needed.
     pub(super) fn next(&mut self) -> Result<Option<(Kind, Bytes)>, BackupError> {
         loop {
             self.has_magic = self.has_magic || skip(&mut self.plain, MAGIC)?;
@@ -161,7 +161,7 @@ impl Decoder {
     }
 }
 
-/// Consumes a required prefix. False: more input is needed.
+/// Consumes a required prefix. Returns `false` if more input is needed.
 fn skip(buffer: &mut BytesMut, prefix: &[u8]) -> Result<bool, BackupError> {
     if buffer.starts_with(prefix) {
         buffer.advance(prefix.len());

@@ -1,4 +1,4 @@
-//! Which commands of an archive a user with deny rules may receive.
+//! Permission checks on the commands of an archive, for users with deny rules.
 
 use mainstem_core::auth::Reader;
 use mainstem_record::Record;
@@ -6,7 +6,7 @@ use mainstem_record::Record;
 use crate::command::{Command, Decoded, Step};
 use crate::keys::outbox::OutboxRow;
 
-/// False also if the subject of a message cannot be determined.
+/// Whether `reader` may receive the command. Also `false` if the subject of its message cannot be determined.
 pub fn may_export(reader: &Reader, command: &[u8]) -> bool {
     let may_read = |record: Record<'_>| match record {
         Record::Native(native) => reader.may_read(native.subject),

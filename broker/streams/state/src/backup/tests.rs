@@ -40,7 +40,7 @@ fn message(stream: StreamId, seq: u64, subject: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A stream with message 1, then `command`, that ends at sequence 2.
+/// Builds an archive of one stream: message 1, then `command`, ending at sequence 2.
 fn archive(command: Vec<u8>) -> Vec<u8> {
     let (config, mut bytes) = (
         StreamConfig {

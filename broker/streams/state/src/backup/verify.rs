@@ -1,4 +1,5 @@
-//! Reads an archive, and refuses what the state machine must never apply. Checksums do not make it trustworthy: anybody can compute them.
+//! Reads an archive and rejects commands that the state machine must never apply. Valid checksums do not make an archive
+//! trustworthy, since an attacker can compute them too.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ const MAX_ROW_BYTES: usize = 32 << 20;
 
 pub enum Item<'a> {
     Header(Header),
-    /// A manifest entry; it has no group yet.
+    /// A manifest entry, not yet assigned to a group.
     Stream(Placed),
     Message {
         taken: TakeIn<'a>,
@@ -46,15 +47,15 @@ pub struct Verifier {
 struct Contents {
     header: Option<Header>,
     names: HashSet<(String, Box<str>)>,
-    /// Streams whose data has not ended.
+    /// Streams in the manifest whose data is not yet complete, in archive order.
     expected: VecDeque<StreamId>,
-    /// Set within a stream.
+    /// Last sequence of the current stream; `None` between streams.
     last_seq: Option<u64>,
     messages: u64,
 }
 
 impl Verifier {
-    /// Checks the next bytes.
+    /// Verifies the next bytes of the archive.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         self.feed(bytes);
         while self.next_item()?.is_some() {}
@@ -79,7 +80,7 @@ impl Verifier {
         self.decoder.feed(bytes);
     }
 
-    /// `None`: the input is used up.
+    /// Returns the next item, or `None` if the input is exhausted.
     pub fn next_item(&mut self) -> Result<Option<Item<'_>>, BackupError> {
         if self.digest.is_none() {
             let Some((kind, body)) = self.decoder.next()? else {
@@ -220,7 +221,7 @@ impl Contents {
     }
 }
 
-/// Subjects are written into protocol lines unescaped.
+/// Whether the subject is safe to write into a protocol line, where it is not escaped.
 fn is_subject(subject: &[u8]) -> bool {
     !subject.is_empty() && !subject.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\n'))
 }

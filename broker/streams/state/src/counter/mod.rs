@@ -19,13 +19,14 @@ use crate::config::MAX_SEQ;
 use crate::error::{CounterRefusal, Error};
 use crate::machine::GroupMachine;
 
-/// The refusal of a total that has to be computed again.
+/// The error with which apply refuses a stale total, which the leader then recomputes.
 pub const STALE: Error = Error::NotAvailable;
 
 /// Once totals have added this much to an entry, further increments are left for the next one.
 const MAX_GROWTH_BYTES: usize = 16 << 20;
 
-/// What a total was computed from. It is encoded as the expected sequence of the subject, which increments cannot have.
+/// The previous message from which a total was computed. Encoded in `expected_last_subject_seq`, which increments cannot
+/// otherwise use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Basis {
     /// A stored message, or 0 for none.
@@ -78,14 +79,14 @@ pub fn streams_in(machine: &GroupMachine, entry: &[u8]) -> HashSet<StreamId> {
     })
 }
 
-/// An entry with totals. Its commands have kept their ordinals.
+/// A log entry in which increments are replaced by totals. Its commands keep their ordinals.
 pub struct Resolved {
     pub entry: Bytes,
-    /// The totals that publishers are told, by ordinal.
+    /// The totals to report to publishers, by ordinal.
     pub totals: HashMap<usize, Box<str>>,
 }
 
-/// Reads from disk.
+/// Replaces the entry's increments with totals. May block on disk reads.
 pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<Resolved, Error> {
     let streams = streams_in(machine, data);
     let entry = EntryReader::new(data).map_err(|_| Error::BadRequest)?;
@@ -97,7 +98,7 @@ pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<Resolved, Error> {
         ids: HashSet::default(),
         totals: HashMap::default(),
     };
-    // Where the current shared message is unchanged.
+    // Ordinal of the unmodified publish that shares of the current message can refer to.
     let mut original = None;
     for ordinal in 0..entry.count() {
         let command = entry.command(ordinal).unwrap_or_default();
@@ -134,7 +135,7 @@ pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<Resolved, Error> {
     })
 }
 
-/// A subject's last message; without a value if that is not a counter's.
+/// The basis and value of a subject's last message. The value is `None` if that message is not a valid counter.
 type Last = (Basis, Option<Value>);
 
 struct Resolver<'a> {
@@ -199,7 +200,7 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// `None` if the message cannot be read now.
+/// Loads a subject's last message. `None` if it cannot be read now.
 fn load(machine: &GroupMachine, stream: StreamId, subject: &[u8]) -> Option<Last> {
     let Some(position) = machine.look(|view| view.last_of_subject(stream, subject)).ok()? else {
         return Some((Basis::Seq(0), Some(Value::default())));

@@ -1,4 +1,4 @@
-//! A counter as its messages store it.
+//! A counter's value, and its encoding in message headers and payload.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ const INCREMENT: &str = "Nats-Incr";
 const SOURCES: &str = "Nats-Counter-Sources";
 const STREAM_SOURCE: &str = "Nats-Stream-Source";
 
-/// Every increment stores and returns the total, however small it is itself.
+/// Limits the size of a total, which every increment stores and returns, however small the increment is.
 const MAX_DIGITS: usize = 4096;
 
 #[derive(Clone, Default)]
@@ -32,7 +32,7 @@ fn total_in(payload: &[u8]) -> Option<Integer> {
 }
 
 impl Value {
-    /// `None` if the stored message is not a counter's.
+    /// Parses a stored message. `None` if it is not a valid counter.
     pub(super) fn read(block: &[u8], payload: &[u8]) -> Option<Self> {
         let sources = headers::value(block, SOURCES).map(serde_json::from_slice);
         Some(Self {
@@ -41,7 +41,7 @@ impl Value {
         })
     }
 
-    /// The value after a message, and the headers to store with it.
+    /// Applies an increment. Returns the new value and the headers to store with it.
     pub(super) fn after(
         mut self,
         message: &Native<'_>,
@@ -85,7 +85,7 @@ impl Value {
         Ok((self, block.finish()))
     }
 
-    /// Returns how much the source's total has changed, which includes increments that it no longer stores.
+    /// Records a source's new total and returns the difference, which includes increments that the source no longer stores.
     fn update_source(&mut self, header: &[u8], message: &Native<'_>) -> Option<Integer> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut fields = header.split(|byte| *byte == b' ');

@@ -1,10 +1,10 @@
-//! Live bytes of 64 consecutive log entries.
+//! The row that counts the live bytes in a bucket of 64 consecutive log entries.
 
 use mainstem_record::Writer;
 
 use super::{InvalidRow, Kind, number_at_end, of_kind, read_value, value, with_number};
 
-/// Entries of a bucket.
+/// Log entries per bucket.
 pub(crate) const ENTRIES: u64 = 64;
 
 pub(crate) fn key(group: u32, bucket: u64) -> Vec<u8> {

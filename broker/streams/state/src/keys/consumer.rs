@@ -1,4 +1,4 @@
-//! A consumer: what it is, and how far it has come.
+//! The row with a consumer's configuration and delivery state.
 
 use mainstem_record::Writer;
 
@@ -8,7 +8,6 @@ use super::{
 use crate::command::{ConsumerId, Pending, SeqPair, StreamId};
 use crate::config::ConsumerConfig;
 
-/// A consumer's row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerRow {
     pub created_ns: u64,
@@ -24,7 +23,7 @@ pub fn key(group: u32, stream: StreamId, consumer: ConsumerId) -> Vec<u8> {
     with_number(of_stream(group, Kind::Consumer, stream), consumer.0)
 }
 
-/// The stream and the consumer in a key.
+/// Extracts the stream and consumer IDs from a key.
 pub(crate) fn ids_of(key: &[u8]) -> Option<(StreamId, ConsumerId)> {
     let stream = number_at_end(key.get(..STREAM_PREFIX_BYTES)?)?;
     Some((StreamId(stream), ConsumerId(number_at_end(key)?)))

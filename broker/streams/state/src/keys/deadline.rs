@@ -13,7 +13,7 @@ pub(crate) const BLOCK_SEQS: u64 = 32;
 pub(crate) enum Index {
     Expiry = 0,
     FirstFiring = 1,
-    /// Unlike the others, it cannot be rebuilt from the messages.
+    /// Unlike the other indexes, this one cannot be rebuilt from the messages.
     NextFiring = 2,
 }
 
@@ -23,7 +23,7 @@ fn section(group: u32, stream: StreamId, number: u8) -> Vec<u8> {
     key
 }
 
-/// Its row holds the half-open range of sequences that may not be indexed yet.
+/// Key of the row that holds the half-open range of sequences that may not be indexed yet.
 pub fn backlog_key(group: u32, stream: StreamId) -> Vec<u8> {
     section(group, stream, 0)
 }
@@ -61,7 +61,7 @@ pub(crate) fn block_of(key: &[u8]) -> u64 {
     number_at_end(key).unwrap_or_default()
 }
 
-/// The deadline and the block of a queue row.
+/// Extracts the deadline and block number from a queue row's key.
 pub(crate) fn queued(key: &[u8]) -> (u64, u64) {
     (
         number_at_end(&key[..key.len().saturating_sub(8)]).unwrap_or_default(),
@@ -78,7 +78,7 @@ impl Block {
         self.0.iter().copied().filter(|due_ns| *due_ns != 0).min()
     }
 
-    /// Deadlines and their sequences, if this is block `number`.
+    /// Iterates over the deadlines and their sequences, given that this is block `number`.
     pub(crate) fn entries(self, number: u64) -> impl Iterator<Item = (u64, u64)> {
         self.0
             .into_iter()

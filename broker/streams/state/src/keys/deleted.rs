@@ -1,13 +1,13 @@
-//! Which of some thousand consecutive sequences were removed.
+//! Rows with a bitmap of the deleted messages in a block of consecutive sequences.
 
 use super::{InvalidRow, Kind, of_stream, with_number};
 use crate::command::StreamId;
 
-/// Sequences of a row; few in tests, so that there are many rows.
+/// Sequences per row. Small in tests, so that they span many rows.
 pub(crate) const SEQS: u64 = if cfg!(test) { 128 } else { 4096 };
 const WORDS: usize = (SEQS / 64) as usize;
 
-/// A bit for each sequence; set: removed.
+/// One bit per sequence, set if the message was deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Bits(Box<[u64; WORDS]>);
 
@@ -24,7 +24,7 @@ impl Bits {
         Self(Box::new([0; WORDS]))
     }
 
-    /// All were removed.
+    /// A bitmap with all messages deleted.
     pub(crate) fn full() -> Self {
         Self(Box::new([u64::MAX; WORDS]))
     }
@@ -33,12 +33,12 @@ impl Bits {
         self.0[(offset / 64) as usize] |= 1 << (offset % 64);
     }
 
-    /// All of the 64 around `offset` were removed.
+    /// Whether all 64 bits of the word that contains `offset` are set.
     pub(crate) fn is_word_full(&self, offset: u64) -> bool {
         self.0[(offset / 64) as usize] == u64::MAX
     }
 
-    /// The first at or after `offset` that was not removed.
+    /// The first offset at or after `offset` that is not deleted.
     pub(crate) fn next_clear(&self, offset: u64) -> Option<u64> {
         if offset >= SEQS {
             return None;
@@ -52,7 +52,7 @@ impl Bits {
         Some(word as u64 * 64 + u64::from(clear.trailing_zeros()))
     }
 
-    /// Which from `from` to before `to` were removed.
+    /// Iterates over the deleted offsets in `from..to`.
     pub(crate) fn each(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
         let words = self.0.iter().zip(0_u64..);
         let all = words.flat_map(|(bits, word)| {
@@ -64,7 +64,7 @@ impl Bits {
             .take_while(move |offset| *offset < to)
     }
 
-    /// How many from `from` to before `to` were removed.
+    /// Counts the deleted offsets in `from..to`.
     pub(crate) fn count(&self, from: u64, to: u64) -> u64 {
         (from / 64..to.div_ceil(64))
             .map(|word| {

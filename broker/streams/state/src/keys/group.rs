@@ -1,4 +1,4 @@
-//! What a group remembers besides its streams: the time of its last entry.
+//! The row with a group's own state: the timestamp of its last entry.
 
 use mainstem_record::Writer;
 

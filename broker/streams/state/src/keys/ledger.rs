@@ -1,4 +1,5 @@
-//! What a stream knows besides its messages, once writers or compaction have come to it. Level 2.
+//! The row with a stream's transaction, compaction and producer timestamp state. It exists only once writers or compaction have
+//! used the stream. Format 2.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,35 +10,36 @@ use crate::command::StreamId;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
-    /// Who reads from here on has missed nothing: between this and the first message stood only what was aborted or compacted.
+    /// Log start sequence: a reader that starts here misses nothing, since only aborted or compacted messages lie between it and
+    /// the first message.
     pub start_seq: u64,
-    /// Transactions, by their writers.
+    /// Open transactions, by writer ID.
     pub open: BTreeMap<u64, Open>,
-    /// In order. Each ends where the next one begins.
+    /// Producer timestamp bounds, in sequence order. Each period ends where the next begins.
     pub periods: Vec<Period>,
-    /// How far compaction has come, in the words of who does it.
+    /// Compaction progress, opaque to the state machine.
     pub note: Box<[u8]>,
     /// Leader epochs with the first sequence written in each, ascending. Format 5.
     pub epochs: Vec<(u32, u64)>,
 }
 
-/// A transaction that has not ended.
+/// An open transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Open {
     pub number: u64,
-    /// Its messages are being removed.
+    /// Whether it was aborted and its messages are still being removed.
     pub(crate) is_aborted: bool,
-    /// Its messages: the first and the last sequence of each range.
+    /// Inclusive sequence ranges of its messages.
     pub ranges: VecDeque<(u64, u64)>,
 }
 
-/// What is known of the times that writers gave to a stretch of messages.
+/// Upper bounds on the producer timestamps in a range of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
     pub first_seq: u64,
-    /// None is later.
+    /// The latest producer timestamp in the range.
     pub made_ms: i64,
-    /// None is further ahead of the time at which its message was stored.
+    /// The most by which a producer timestamp exceeds its message's storage time.
     pub ahead_ms: i64,
 }
 
@@ -45,7 +47,7 @@ pub fn key(group: u32, stream: StreamId) -> Vec<u8> {
     of_stream(group, Kind::Ledger, stream)
 }
 
-/// Reads a number, and so many items.
+/// Reads a count, and then that many items.
 pub(super) fn list<'a, T, C: FromIterator<T>>(
     reader: &mut Reader<'a>,
     item: impl Fn(&mut Reader<'a>) -> Result<T, InvalidRow>,

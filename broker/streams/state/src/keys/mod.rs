@@ -1,7 +1,7 @@
-//! Rows of a group: one file a kind of row, with its key and its value. Every value begins with a version.
+//! Encodings of a data group's state rows, with one file per kind of row. Every value begins with a version byte.
 //!
-//! A key is the group's number, the kind, the stream's number, and what the kind adds; numbers are big-endian, so that
-//! rows stand in their order.
+//! A key consists of the group ID, the kind, the stream ID and a kind-specific suffix. Numbers are big-endian, so that keys sort
+//! numerically.
 
 pub(crate) mod bucket;
 pub mod consumer;
@@ -24,10 +24,10 @@ use mainstem_record::{Reader, Truncated};
 use crate::command::{InvalidCommand, StreamId};
 use crate::config::InvalidConfig;
 
-/// The version that is written.
+/// The row version that this build writes.
 const VERSION: u8 = 1;
 
-/// Kinds of rows. 0 is not a machine's.
+/// Kinds of rows. 0 is reserved for rows that do not belong to the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -49,7 +49,7 @@ pub enum Kind {
     Deadline = 60,
 }
 
-/// Kinds whose rows are a stream's.
+/// The kinds of rows that belong to a stream.
 pub const OF_STREAMS: [Kind; 14] = [
     Kind::Stream,
     Kind::State,
@@ -67,7 +67,7 @@ pub const OF_STREAMS: [Kind; 14] = [
     Kind::Deadline,
 ];
 
-/// Why a row can not be read.
+/// Error from decoding a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRow {
     #[error("unknown row version {0}")]
@@ -89,7 +89,7 @@ impl From<InvalidCommand> for InvalidRow {
     }
 }
 
-/// What all rows of a kind begin with.
+/// Key prefix of a group's rows of one kind.
 pub fn of_kind(group: u32, kind: Kind) -> Vec<u8> {
     let mut key = Vec::with_capacity(32);
     key.extend_from_slice(&group.to_be_bytes());
@@ -97,17 +97,17 @@ pub fn of_kind(group: u32, kind: Kind) -> Vec<u8> {
     key
 }
 
-/// What all rows of a stream and a kind begin with.
+/// Key prefix of a stream's rows of one kind.
 pub fn of_stream(group: u32, kind: Kind, stream: StreamId) -> Vec<u8> {
     let mut key = of_kind(group, kind);
     key.extend_from_slice(&stream.0.to_be_bytes());
     key
 }
 
-/// Bytes of [`of_stream`].
+/// Length of a [`stream_prefix`].
 pub(crate) const STREAM_PREFIX_BYTES: usize = 13;
 
-/// The first key behind all that begin with `prefix`.
+/// The exclusive upper bound of all keys that start with `prefix`.
 pub fn behind(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -129,7 +129,7 @@ fn with_number(mut key: Vec<u8>, number: u64) -> Vec<u8> {
     key
 }
 
-/// The number at the end of a key.
+/// Decodes the big-endian number in a key's last eight bytes.
 fn number_at_end(key: &[u8]) -> Option<u64> {
     key.last_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }

@@ -1,18 +1,18 @@
-//! A message id that was seen: by stream, bucket of time, and id.
+//! Deduplication rows, keyed by stream, time bucket and message ID.
 
 use mainstem_record::Writer;
 
 use super::{InvalidRow, Kind, STREAM_PREFIX_BYTES, of_stream, read_value, value, with_number};
 use crate::command::StreamId;
 
-/// A message that had an id.
+/// Sequence and timestamp of the message that was stored with an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) seq: u64,
     pub(crate) timestamp_ns: u64,
 }
 
-/// What all ids of a bucket begin with.
+/// Key prefix of the IDs in one time bucket.
 pub(crate) fn of_bucket(group: u32, stream: StreamId, bucket: u64) -> Vec<u8> {
     with_number(of_stream(group, Kind::MsgId, stream), bucket)
 }
@@ -23,7 +23,7 @@ pub(crate) fn key(group: u32, stream: StreamId, bucket: u64, id: &[u8]) -> Vec<u
     key
 }
 
-/// The bucket and the id in a key.
+/// Extracts the bucket and message ID from a key.
 pub(crate) fn bucket_and_id(key: &[u8]) -> Option<(u64, &[u8])> {
     let (bucket, id) = key.get(STREAM_PREFIX_BYTES..)?.split_first_chunk()?;
     Some((u64::from_be_bytes(*bucket), id))

@@ -1,25 +1,25 @@
-//! Where a stream is on its way between groups. Streams that were created in their group and never left it have no such row.
+//! The row with a stream's state in a move between groups. A stream that has never moved has none.
 
 use mainstem_record::Writer;
 
 use super::{InvalidRow, Kind, of_stream, read_value, value};
 use crate::command::StreamId;
 
-/// Whether a group has a stream, or is about to. The numbers are those of moves.
+/// The state of a group's copy of a stream. The numbers are move IDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Passage {
-    /// It is here.
+    /// This group serves the stream.
     #[default]
     Here,
-    /// It comes, and is not whole yet.
+    /// The copy is still being received.
     Arriving(u64),
-    /// It is whole, and not here before the names say so.
+    /// The copy is complete, but is not served until the metadata group records the move.
     Arrived(u64),
-    /// It is about to leave, and rests until that is decided.
+    /// The stream is about to move out, and rejects changes until the move commits or aborts.
     Frozen(u64),
 }
 
-/// A stream's passage, and the move that brought it here; 0: none.
+/// A stream's move state, and the ID of the move that brought it to this group (0: none).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PassageRow {
     pub(crate) passage: Passage,

@@ -1,14 +1,15 @@
-//! Which sequences a subject has: runs, the last of them in the subject's own row, the others in blocks.
+//! Posting lists: the sequences of a subject's messages, as runs. The newest runs are in the subject's own row, and older ones
+//! in blocks.
 
 use mainstem_record::{Reader, Writer};
 
 use super::{InvalidRow, Kind, of_stream, read_value, value, with_number};
 use crate::command::StreamId;
 
-/// Runs of a block; few in tests, so that there are many blocks.
+/// Runs per block. Small in tests, so that they span many blocks.
 pub(crate) const RUNS: usize = if cfg!(test) { 3 } else { 256 };
 
-/// Consecutive sequences: the first, and how many.
+/// A run of consecutive sequences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Posting {
     pub(crate) first: u64,
@@ -21,7 +22,7 @@ impl Posting {
     }
 }
 
-/// What the blocks of a subject begin with.
+/// Key prefix of a subject's blocks.
 pub(crate) fn of_subject(group: u32, stream: StreamId, subject: &[u8]) -> Vec<u8> {
     let mut key = of_stream(group, Kind::Posting, stream);
     key.extend_from_slice(&(subject.len() as u32).to_be_bytes());
@@ -29,12 +30,12 @@ pub(crate) fn of_subject(group: u32, stream: StreamId, subject: &[u8]) -> Vec<u8
     key
 }
 
-/// The block that begins with that sequence.
+/// Key of the block that starts at `first_seq`.
 pub(crate) fn key(group: u32, stream: StreamId, subject: &[u8], first_seq: u64) -> Vec<u8> {
     with_number(of_subject(group, stream, subject), first_seq)
 }
 
-/// The sequence in a block's key.
+/// Extracts the first sequence from a block's key.
 pub(crate) fn first_of(key: &[u8]) -> u64 {
     super::number_at_end(key).unwrap_or_default()
 }

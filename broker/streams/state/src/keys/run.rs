@@ -1,26 +1,26 @@
-//! Where a stream's messages are: runs of sequences, in blocks.
+//! The index from a stream's sequences to log positions, stored as blocks of runs.
 
 use mainstem_record::{Reader, Writer};
 
 use super::{InvalidRow, Kind, of_stream, read_value, value, with_number};
 use crate::command::StreamId;
 
-/// Runs of a block; few in tests, so that there are many blocks.
+/// Runs per block. Small in tests, so that they span many blocks.
 pub(crate) const RUNS: usize = if cfg!(test) { 4 } else { 64 };
 
-/// Consecutive sequences whose messages came at the same time, stand side by side in one entry and are equally large, or
-/// stand in one record.
+/// Consecutive sequences with the same timestamp, whose messages are either adjacent, equally large records of one log entry, or
+/// parts of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) first_seq: u64,
     pub(crate) len: u32,
-    /// The entry.
+    /// Index of the log entry.
     pub(crate) index: u64,
-    /// Place of the first in the entry.
+    /// Ordinal of the first record in the entry.
     pub(crate) ordinal: u32,
-    /// One record holds them all, instead of one each.
+    /// Whether a single record holds all messages of the run.
     pub(crate) whole: bool,
-    /// Accounted bytes of each.
+    /// Accounted size of each message, in bytes.
     pub(crate) size: u32,
     pub(crate) timestamp_ns: u64,
 }
@@ -30,7 +30,7 @@ impl Run {
         self.first_seq + u64::from(self.len) - 1
     }
 
-    /// Place of its last record.
+    /// Ordinal of the run's last record.
     pub(crate) fn last_ordinal(&self) -> u32 {
         if self.whole {
             self.ordinal
@@ -39,13 +39,13 @@ impl Run {
         }
     }
 
-    /// The first sequence in this run at the place `(index, ordinal)`.
+    /// The first sequence of the record at `(index, ordinal)`, if that record is in this run.
     pub(crate) fn seq_at(&self, index: u64, ordinal: u32) -> Option<u64> {
         let holds = self.index == index && (self.ordinal..=self.last_ordinal()).contains(&ordinal);
         holds.then(|| self.first_seq + u64::from(ordinal - self.ordinal))
     }
 
-    /// Takes in the next run, if it goes on where this one ends.
+    /// Appends `next` if it directly continues this run. Returns whether it did.
     pub(crate) fn merge(&mut self, next: &Run) -> bool {
         let joins = !self.whole
             && !next.whole
@@ -61,7 +61,7 @@ impl Run {
     }
 }
 
-/// The row of a block that begins with that sequence.
+/// Key of the block that starts at `first_seq`.
 pub(crate) fn key(group: u32, stream: StreamId, first_seq: u64) -> Vec<u8> {
     with_number(of_stream(group, Kind::Runs, stream), first_seq)
 }

@@ -1,4 +1,4 @@
-//! A stream: what it is, and, in a row of its own because it changes with every message, what it holds.
+//! A stream's two main rows: its definition, and its state, which is separate because it changes with every message.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use super::{InvalidRow, Kind, number_at_end, of_stream, read_value, value};
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 
-/// What a stream is.
+/// A stream's account, creation time and configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamRow {
     pub account: Box<str>,
@@ -18,7 +18,7 @@ pub struct StreamRow {
     pub config: StreamConfig,
 }
 
-/// What a stream holds.
+/// A stream's counters and other state that changes with every message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateRow {
     pub(crate) msgs: u64,
@@ -27,12 +27,12 @@ pub(crate) struct StateRow {
     pub(crate) last_seq: u64,
     pub(crate) last_ns: u64,
     pub(crate) num_subjects: u64,
-    /// The subject of all its messages, where that is known.
+    /// The subject of all of the stream's messages, if they are known to share one.
     pub(crate) sole_subject: Option<Bytes>,
     pub(crate) last_msg_id: Box<[u8]>,
-    /// Buckets of message ids, oldest first, and how many ids each has.
+    /// Time buckets of message IDs, oldest first, each with its number of IDs.
     pub(crate) msg_ids: VecDeque<(u64, u64)>,
-    /// The newest runs, which are in no block yet.
+    /// The newest runs, which have not been written to a block yet.
     pub(crate) tail: Vec<Run>,
 }
 

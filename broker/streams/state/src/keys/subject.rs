@@ -1,4 +1,4 @@
-//! A subject of a stream: how many messages it has, the first and the last, and its newest postings.
+//! The row of one subject in a stream: its message count, first and last message, and newest postings.
 
 use mainstem_record::Writer;
 
@@ -7,13 +7,12 @@ use super::{InvalidRow, Kind, STREAM_PREFIX_BYTES, of_stream, read_value, value}
 use crate::command::StreamId;
 use crate::machine::Position;
 
-/// A subject's row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SubjectRow {
     pub(crate) count: u64,
     pub(crate) first: u64,
     pub(crate) last: Position,
-    /// Blocks of postings before the tail.
+    /// Number of posting blocks that precede `tail`.
     pub(crate) blocks: u64,
     pub(crate) tail: Vec<Posting>,
 }
@@ -24,7 +23,7 @@ pub(crate) fn key(group: u32, stream: StreamId, subject: &[u8]) -> Vec<u8> {
     key
 }
 
-/// The subject in a key.
+/// Extracts the subject from a key.
 pub(crate) fn subject_of(key: &[u8]) -> &[u8] {
     key.get(STREAM_PREFIX_BYTES..).unwrap_or_default()
 }

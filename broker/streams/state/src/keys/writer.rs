@@ -1,4 +1,4 @@
-//! What a stream remembers of a writer: by stream and writer. Level 2.
+//! The row with a writer's deduplication and transaction state, keyed by stream and writer ID. Format 2.
 
 use mainstem_record::Writer;
 
@@ -9,15 +9,15 @@ use crate::command::StreamId;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WriterRow {
     pub(crate) epoch: u16,
-    /// The number of its last transaction that has ended.
+    /// Number of the writer's last committed or aborted transaction.
     pub(crate) ended: u64,
-    /// When it was heard of last, nanoseconds since the Unix epoch.
+    /// Time of the writer's last activity, in nanoseconds since the Unix epoch.
     pub(crate) heard_ns: u64,
-    /// Its last records of this epoch, the oldest first.
+    /// The writer's last records in this epoch, oldest first.
     pub(crate) written: Vec<Written>,
 }
 
-/// A numbered record that was stored.
+/// A stored record's first producer sequence, message count and last stream sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Written {
     pub(crate) first: u32,

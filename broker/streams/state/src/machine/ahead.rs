@@ -1,4 +1,4 @@
-//! Reading ahead: streams that an entry publishes to, where there are so many that they are far away in memory.
+//! CPU cache prefetching of the streams that an entry publishes to, for groups with many streams.
 
 use std::hint::black_box;
 
@@ -8,12 +8,12 @@ use super::stream::StreamState;
 use super::view::View;
 use crate::command::{StreamId, record_in};
 
-/// So many streams do not stay in the processor's cache.
+/// Number of streams above which their state no longer fits in the CPU cache.
 const MANY: usize = 256;
 
 impl View {
-    /// Looks at what storing the entry's messages will need, and does nothing with it: so the processor fetches it for many
-    /// streams at the same time. In between the work on each, it would wait for every one of them.
+    /// Touches the state that storing the entry's messages will need, so that the CPU overlaps the cache misses of many streams
+    /// instead of stalling on each in turn.
     pub(super) fn read_ahead(&self, entry: &EntryReader<'_>) {
         if self.streams.len() < MANY {
             return;
@@ -39,7 +39,7 @@ fn published<'a>(entry: &EntryReader<'a>, ordinal: usize) -> Option<(StreamId, &
 }
 
 impl StreamState {
-    /// Something of each part that a publish needs.
+    /// Reads a value from each part of the state that a publish uses. The result is meaningless.
     fn glance(&self) -> u64 {
         let config = &self.config;
         let limits = config.max_msgs ^ config.max_bytes ^ config.max_msgs_per_subject;

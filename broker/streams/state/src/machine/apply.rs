@@ -1,4 +1,4 @@
-//! Applying entries.
+//! Applies log entries to the state machine.
 
 use bytes::Bytes;
 use mainstem_record::EntryReader;
@@ -13,21 +13,22 @@ use crate::config::{Retention, Storage, StreamConfig};
 use crate::error::Error;
 use crate::matching::Filters;
 
-/// Commands between two looks at how many subjects are in RAM.
+/// Number of commands between checks of the subject cache's size.
 const SWEEP: usize = 100_000;
 
-/// About what a stream's configuration costs at a checkpoint.
+/// Estimated checkpoint size of a stream's configuration.
 const CONFIG_BYTES: usize = 512;
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
 
 impl View {
-    /// Applies an entry: an outcome for each of its commands. After an error the state is broken and takes no more.
+    /// Applies an entry and returns one outcome per command. After an error, the state is broken and rejects all further
+    /// entries.
     pub(super) fn apply(&mut self, index: u64, data: &Bytes) -> Result<Vec<Outcome>, StorageError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
-        // Should it panic, what is left is half of an entry.
+        // Mark the state as broken in advance, since a panic would leave the entry half applied.
         self.broken = Some(StorageError::Io(format!(
             "applying entry {index} did not complete"
         )));
@@ -45,7 +46,7 @@ impl View {
 
     fn apply_all(&mut self, index: u64, data: &Bytes) -> Result<Vec<Outcome>, StorageError> {
         let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry(index, &error))?;
-        // Time never goes back within a group, whoever led it before.
+        // Keep time monotonic within the group, even across leaders.
         self.last_ns = self.last_ns.max(entry.timestamp_ns());
         self.read_ahead(&entry);
         let mut outcomes = Vec::with_capacity(entry.count());
@@ -225,7 +226,7 @@ impl View {
                 || config.max_msgs_per_subject < stream.config.max_msgs_per_subject);
         let old = std::mem::replace(&mut stream.config, config.into());
         if !stream.enforce_limits(cx)?.is_all {
-            // It takes effect with the last step, as a whole.
+            // The new configuration takes effect only with the last step of the removal.
             stream.config = old;
             return Ok(Outcome::Partly {
                 removed: before - stream.msgs,
@@ -306,7 +307,8 @@ impl View {
                 "message delete not permitted".into(),
             )));
         }
-        // As with nats-server: a store of files says on which side of its messages the sequence lies, one in memory does not.
+        // As in nats-server, file storage reports on which side of the stored range the sequence lies, and memory storage does
+        // not.
         let outside = match stream.config.storage {
             Storage::Memory => None,
             Storage::File if seq > stream.last_seq => Some("stream store EOF"),

@@ -1,5 +1,5 @@
-//! Taking in a stream of another group: its messages with their sequences and times, what was removed of them, message ids
-//! and consumers.
+//! The target side of a stream move: receives messages with their sequences and timestamps, deletions, message IDs and
+//! consumers.
 
 use mainstem_storage::StorageError;
 
@@ -19,11 +19,11 @@ use crate::keys::msg_id::Seen;
 const DONE: Outcome = Outcome::Done { removed: 0 };
 const BAD: Outcome = Outcome::Refused(Error::BadRequest);
 
-/// About what the state of a stream costs at a checkpoint.
+/// Estimated checkpoint size of a stream's state row.
 const STATE_BYTES: usize = 128;
 
 impl StreamState {
-    /// Takes in a message, unless it is there. Limits are not kept here: they were where it was stored.
+    /// Stores a moved message unless it is already present. Limits are not enforced, since the source enforced them.
     pub(super) fn take_in(
         &mut self,
         cx: &mut Context,
@@ -44,7 +44,7 @@ impl StreamState {
         Ok(Outcome::Stored { seq: self.last_seq })
     }
 
-    /// Uses up the next sequence.
+    /// Consumes the next sequence without storing a message.
     pub(super) fn leave_gap(&mut self, cx: &mut Context) -> Result<(), StorageError> {
         self.last_seq += 1;
         if self.msgs > 0 {
@@ -54,7 +54,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Uses up sequences whose messages are gone.
+    /// Advances the last sequence to `up_to`, marking the skipped sequences as deleted.
     pub(super) fn skip(&mut self, cx: &mut Context, up_to: u64) -> Result<(), StorageError> {
         if up_to <= self.last_seq {
             return Ok(());
@@ -71,7 +71,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Removes what was removed elsewhere, a step at most.
+    /// Removes messages that the source deleted, up to the per-command limit.
     pub(super) fn remove_gone(
         &mut self,
         cx: &mut Context,
@@ -98,7 +98,7 @@ impl StreamState {
         })
     }
 
-    /// Takes in message ids. A bucket comes behind all that are there, or is among them.
+    /// Adds the message IDs of one deduplication bucket, which is either new and latest, or already present.
     pub(super) fn take_ids(
         &mut self,
         cx: &mut Context,
@@ -116,7 +116,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Takes in a consumer, instead of what there was of it.
+    /// Adds a moved consumer, replacing any earlier copy.
     pub(super) fn take_consumer(&mut self, cx: &mut Context, id: ConsumerId, row: &[u8]) -> Outcome {
         let Ok(row) = ConsumerRow::decode(row) else {
             return BAD;
@@ -133,7 +133,7 @@ impl StreamState {
         self.state_changed = true;
     }
 
-    /// What it holds, as the other group has to have it as well.
+    /// Summarizes the stream's contents, so that the target of a move can verify its copy.
     pub fn summary(&self) -> Summary {
         Summary {
             msgs: self.msgs,
@@ -148,7 +148,7 @@ impl StreamState {
 }
 
 impl View {
-    /// All of a stream has arrived, if it holds what the other group says.
+    /// Completes the copy of a moved stream if it matches the source's `summary`.
     pub(super) fn settle(
         &mut self,
         id: StreamId,

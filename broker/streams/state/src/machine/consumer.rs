@@ -1,4 +1,4 @@
-//! A consumer as the machine holds it: what every replica knows of it.
+//! A consumer's replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::config::{AckPolicy, ConsumerConfig};
 use crate::keys::consumer::{self, ConsumerRow};
 use crate::matching::Filters;
 
-/// A consumer: what it is, and how far it has come.
+/// A consumer's configuration and committed progress.
 pub struct ConsumerState {
     pub id: ConsumerId,
     pub name: Arc<str>,
@@ -18,30 +18,30 @@ pub struct ConsumerState {
     pub filters: Filters,
     /// Nanoseconds since the Unix epoch.
     pub created_ns: u64,
-    /// The last delivery that is known.
+    /// The last committed delivery.
     pub delivered: SeqPair,
-    /// Messages up to here may have been delivered.
+    /// Delivery reservation: messages up to this sequence may have been delivered.
     pub reserved: u64,
     /// All messages up to here are acknowledged.
     pub ack_floor: SeqPair,
     /// Delivered and not acknowledged, by stream sequence.
     pub pending: BTreeMap<u64, Pending>,
-    /// Not to be delivered any more, and never acknowledged. Known only where the stream keeps messages until they are
+    /// Unacknowledged messages that will not be delivered again. Tracked only if the stream retains messages until they are
     /// acknowledged.
     pub given_up: BTreeSet<u64>,
-    /// For those who look. This node's own: it is in no row.
+    /// For consumer info only. Local to this node, and not persisted.
     pub activity: Activity,
     pub(super) changed: bool,
 }
 
-/// When a consumer was last at work, nanoseconds since the Unix epoch; 0: not since this node led its group.
+/// Times of a consumer's last delivery and ack, in nanoseconds since the Unix epoch. 0: none since this node became leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Activity {
     pub delivered_ns: u64,
     pub acked_ns: u64,
 }
 
-/// About what a pending message costs at a checkpoint.
+/// Estimated checkpoint size of a pending message.
 const PENDING_BYTES: usize = 16;
 
 impl ConsumerState {
@@ -82,7 +82,7 @@ impl ConsumerState {
         }
     }
 
-    /// A consumer of another group, of which this one has no row yet.
+    /// Builds a consumer whose row still has to be written to this group's store.
     pub(super) fn taken(id: ConsumerId, row: ConsumerRow) -> Self {
         Self {
             changed: true,
@@ -108,7 +108,7 @@ impl ConsumerState {
         }
     }
 
-    /// About how many bytes it costs at a checkpoint.
+    /// Estimated checkpoint size of the consumer.
     pub(super) fn row_bytes(&self) -> usize {
         256 + (self.pending.len() + self.given_up.len()) * PENDING_BYTES
     }
@@ -119,7 +119,7 @@ impl ConsumerState {
         self.changed = true;
     }
 
-    /// Takes in what the leader says. `keep_given_up`: messages that are given up are still wanted.
+    /// Applies a `Progress` command. With `keep_abandoned`, abandoned messages are tracked, which retains them in the stream.
     pub(super) fn advance(&mut self, progress: &Progress, keep_given_up: bool) {
         self.changed = true;
         if progress.delivered.consumer >= self.delivered.consumer {
@@ -143,7 +143,7 @@ impl ConsumerState {
         self.raise_floor();
     }
 
-    /// Messages up to `seq` are gone, and some others: what the consumer had of them is no longer pending.
+    /// Drops pending and abandoned messages that were removed, and advances the consumer to just before `first_seq`.
     pub(super) fn skip(&mut self, first_seq: u64, mut is_live: impl FnMut(u64) -> bool) {
         let before = self.pending.len();
         self.pending.retain(|seq, _| is_live(*seq));
@@ -170,13 +170,13 @@ impl ConsumerState {
         }
     }
 
-    /// It needs no message below this sequence.
+    /// The lowest sequence that the consumer may still need.
     pub(super) fn first_needed(&self) -> u64 {
         let floor = self.ack_floor.stream + 1;
         self.given_up.first().map_or(floor, |seq| floor.min(*seq))
     }
 
-    /// It still waits for the message, or for its acknowledgement.
+    /// Whether the message matches the consumer and is undelivered or unacknowledged.
     pub(super) fn needs(&self, seq: u64, subject: &[u8]) -> bool {
         self.filters.matches(subject)
             && (seq > self.delivered.stream

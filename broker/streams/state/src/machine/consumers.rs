@@ -1,4 +1,4 @@
-//! Consumers of a stream: how they come, go and advance, and what that removes.
+//! Applies consumer commands, and removes the messages that interest and work-queue retention no longer need.
 
 use mainstem_storage::StorageError;
 
@@ -14,11 +14,11 @@ use crate::matching::{Filters, collide};
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
 
-/// About what a new consumer costs at a checkpoint.
+/// Estimated checkpoint size of a new consumer.
 const CONSUMER_BYTES: usize = 512;
 
 impl StreamState {
-    /// Whether a consumer with this configuration may be created now.
+    /// Checks that a consumer with this configuration may be created.
     pub fn check_new_consumer(&self, config: &ConsumerConfig) -> Result<(), Error> {
         if config.holder().is_some() {
             return Ok(());
@@ -45,7 +45,7 @@ impl StreamState {
         self.check_partition(config, None)
     }
 
-    /// Whether a consumer may get this configuration now. `bound`: somebody listens on its deliver subject.
+    /// Checks that a consumer may be updated to `new`. `bound`: its deliver subject has a subscriber.
     pub fn check_changed_consumer(
         &self,
         old: &ConsumerState,
@@ -61,7 +61,7 @@ impl StreamState {
         check_consumer_update(&old.config, new, bound)
     }
 
-    /// No message of a work queue is for two consumers.
+    /// Checks that the filters overlap with no other consumer's, as a work queue requires.
     fn check_partition(&self, config: &ConsumerConfig, but: Option<ConsumerId>) -> Result<(), Error> {
         let others = self
             .consumers
@@ -94,7 +94,7 @@ impl StreamState {
             };
         }
         if self.consumers.contains_key(&id) {
-            // Another node gave the number at the same moment.
+            // Another node assigned the same ID concurrently.
             return Outcome::Refused(Error::NotAvailable);
         }
         if let Err(error) = self.check_new_consumer(&consumer.config) {
@@ -175,7 +175,7 @@ impl StreamState {
         Ok(Outcome::Done { removed })
     }
 
-    /// Removes the messages of a work queue that were acknowledged, and stayed only for a hold with these filters.
+    /// Removes the acknowledged messages of a work queue that stayed only for a holding consumer with these filters.
     fn remove_worked(
         &mut self,
         cx: &mut Context,
@@ -199,7 +199,7 @@ impl StreamState {
         Ok(removed)
     }
 
-    /// Where messages stay for as long as somebody wants them: removes those at or after `from` that nobody does.
+    /// Under interest retention, removes the messages at or after `from` that no consumer needs.
     pub(super) fn remove_unwanted(&mut self, cx: &mut Context, from: u64) -> Result<u64, StorageError> {
         if self.config.retention != Retention::Interest {
             return Ok(0);
@@ -265,7 +265,7 @@ impl StreamState {
         Ok(Outcome::Done { removed })
     }
 
-    /// Removes what one consumer is done with, and no other one wants.
+    /// Removes the messages in an acknowledged range that no other consumer needs.
     fn remove_done(&mut self, cx: &mut Context, first: u64, last: u64) -> Result<u64, StorageError> {
         let mut removed = 0;
         let mut seq = first;
@@ -278,7 +278,8 @@ impl StreamState {
             let Some(position) = self.position(&cx.rows, live)? else {
                 continue;
             };
-            // It was delivered to this consumer, whatever its filters are by now: work queues are acknowledged one by one.
+            // No filter check is needed: work-queue messages are acknowledged individually, so this consumer had it, whatever
+            // its filters are now.
             let subject = self.subject_at(cx, &position)?;
             self.remove_known(cx, &position, &subject)?;
             removed += 1;
@@ -286,7 +287,7 @@ impl StreamState {
         Ok(removed)
     }
 
-    /// Messages were removed on request: consumers no longer wait for their acknowledgement.
+    /// Drops purged messages from all consumers' pending state.
     pub(super) fn skip_removed(&mut self, cx: &mut Context) -> Result<(), StorageError> {
         let mut consumers = std::mem::take(&mut self.consumers);
         let mut failed = None;

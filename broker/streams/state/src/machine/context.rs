@@ -1,4 +1,4 @@
-//! What all streams of a group share while an entry is applied.
+//! State that all streams of a group share while an entry is applied.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,43 +14,43 @@ use super::live::Live;
 use super::rows::Rows;
 use crate::command::{ConsumerId, StreamId, record_in};
 
-/// The group's rows and log, and what changed.
+/// The group's rows, log and change tracking.
 pub(crate) struct Context {
     pub(crate) rows: Rows,
     pub(crate) live: Live,
     pub(crate) held: Held,
     pub(crate) changed: Changed,
-    /// About what changes of streams and subjects cost at a checkpoint.
+    /// Estimated checkpoint size of the changes to streams and subjects.
     pub(crate) changed_bytes: usize,
-    /// The group has had a counter stream since it was opened.
+    /// Whether the group has had a counter stream since it was opened.
     pub(super) has_counters: bool,
     /// The last entry with a stale counter total.
     pub(super) stale_entry: Option<u64>,
     log: Arc<dyn LogStore>,
-    /// The entry that was read last.
+    /// The log entry that was read last, cached with its index.
     entry: Option<(u64, Bytes)>,
 }
 
-/// What happened to a stream.
+/// The changes to a stream since the consumer engine last took them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// There are new messages.
+    /// Messages were stored.
     pub stored: bool,
     /// Messages were removed.
     pub removed: bool,
-    /// How many of them stood behind the first one.
+    /// Number of interior deletions: removed messages that were not the stream's first.
     pub removed_inside: u64,
-    /// Some of them because somebody wanted many to go.
+    /// Some messages were removed by a purge or rollup.
     pub purged: bool,
-    /// It, or its configuration, is new, or it is gone.
+    /// The stream was created, reconfigured or deleted, or its move state changed.
     pub configured: bool,
-    /// A consumer came further, or was deleted.
+    /// A consumer made progress, or was reset or deleted.
     pub consumers: bool,
-    /// These consumers, or their configurations, are new.
+    /// Consumers that were created or updated.
     pub consumers_configured: Vec<ConsumerId>,
 }
 
-/// Streams that changed since somebody asked. What changed, the stream knows; unless it is gone.
+/// Streams with changes that have not been taken yet. The details are in each stream's `change`, unless it was deleted.
 pub(crate) type Changed = Vec<StreamId>;
 
 impl Context {
@@ -68,7 +68,7 @@ impl Context {
         }
     }
 
-    /// An entry's data.
+    /// Reads a log entry's payload.
     pub(crate) fn entry(&mut self, index: u64) -> Result<Bytes, StorageError> {
         if let Some((_, entry)) = self.entry.as_ref().filter(|(held, _)| *held == index) {
             return Ok(entry.clone());
@@ -97,7 +97,7 @@ impl Context {
         }
     }
 
-    /// What to say when a record is not where it should be.
+    /// The error for a record that is missing from its log entry.
     pub(crate) fn no_record(&self, position: &Position) -> StorageError {
         StorageError::Damaged {
             file: PathBuf::from(format!("the log of group {}", self.rows.group())),
@@ -109,7 +109,7 @@ impl Context {
         }
     }
 
-    /// What to say when an entry is not what was proposed.
+    /// The error for a log entry that cannot be decoded.
     pub(crate) fn bad_entry(&self, index: u64, error: &dyn std::error::Error) -> StorageError {
         StorageError::Damaged {
             file: PathBuf::from(format!("the log of group {}", self.rows.group())),
@@ -118,7 +118,7 @@ impl Context {
         }
     }
 
-    /// What to say when the rows do not know where a message is.
+    /// The error for a message that is missing from the index.
     pub(crate) fn lost(&self, stream: StreamId, seq: u64) -> StorageError {
         StorageError::Damaged {
             file: PathBuf::from(format!("the state of group {}", self.rows.group())),
@@ -128,7 +128,7 @@ impl Context {
     }
 }
 
-/// The record at a place of an entry.
+/// The record at `position` in a log entry.
 pub(crate) fn record_at<'a>(entry: &'a Bytes, position: &Position) -> Option<Record<'a>> {
     let reader = EntryReader::new(entry).ok()?;
     record_in(&reader, position.ordinal as usize)

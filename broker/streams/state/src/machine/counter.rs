@@ -1,4 +1,4 @@
-//! Verifying that the total in a [counter](crate::counter)'s message was computed from its predecessor.
+//! Verifies that the total in a [counter](crate::counter)'s message was computed from its predecessor.
 
 use mainstem_storage::StorageError;
 
@@ -11,7 +11,8 @@ use crate::counter::{Basis, STALE};
 use crate::error::Error;
 
 impl StreamState {
-    /// For a member of an atomic batch, `place` is that of the first member.
+    /// Refuses a total whose basis is not the subject's last message. For a member of an atomic batch, `slot` is that of the
+    /// first member.
     pub(super) fn check_basis(
         &mut self,
         cx: &mut Context,

@@ -1,4 +1,4 @@
-//! The index of a stream's deadlines. It is in the rows: memory holds only where to look next.
+//! The index of a stream's TTL and schedule deadlines. It is stored in rows; memory holds only scan cursors.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +14,7 @@ use crate::keys::deadline::{self, BLOCK_SEQS, Block, Index};
 use crate::keys::{Kind, of_stream};
 use crate::timed::NEVER;
 
-/// Lower bounds, which the leader raises as it looks. They differ between replicas, and never affect `apply`.
+/// Lower bounds for scans, which the leader raises as it scans. They differ between replicas, and never affect `apply`.
 #[derive(Default)]
 pub(super) struct Cursors {
     /// The first queue row of each [`Index`]. Scans start here, to avoid tombstones.
@@ -24,15 +24,15 @@ pub(super) struct Cursors {
     pub(super) aging_ns: u64,
 }
 
-/// Some of what is due in a stream.
+/// A limited batch of a stream's due work.
 #[derive(Default)]
 pub struct Due {
-    /// The first message that is not indexed. Nothing else is due until all are.
+    /// The first message that is not indexed yet. Nothing else is due until all are.
     pub backlog: Option<u64>,
-    /// In ascending order.
+    /// Sequences of expired messages, in ascending order.
     pub expired: Vec<u64>,
     pub expires_more: bool,
-    /// Deadlines and sequences, in ascending order.
+    /// Deadline and sequence of each due schedule, in ascending order.
     pub schedules: Vec<(u64, u64)>,
 }
 
@@ -46,12 +46,12 @@ impl StreamState {
             .map_or_else(|| Ok(Block::default()), |row| decode(rows, &row))
     }
 
-    /// 0 if the message has none.
+    /// A message's deadline in `index`, or 0 if it has none.
     fn deadline(&self, rows: &Rows, index: Index, seq: u64) -> Result<u64, StorageError> {
         Ok(self.block(rows, index, seq / BLOCK_SEQS)?.0[(seq % BLOCK_SEQS) as usize])
     }
 
-    /// 0 removes the deadline.
+    /// Sets a message's deadline in `index`; 0 removes it.
     pub(super) fn set_deadline(
         &mut self,
         rows: &mut Rows,
@@ -88,7 +88,7 @@ impl StreamState {
         self.cursors.get_or_insert_default()
     }
 
-    /// When a schedule fires next, or 0 if the message is none.
+    /// The next firing time of a schedule, or 0 if the message is not a schedule.
     pub(super) fn firing_ns(&self, rows: &Rows, seq: u64) -> Result<u64, StorageError> {
         match self.deadline(rows, Index::NextFiring, seq)? {
             0 => self.deadline(rows, Index::FirstFiring, seq),
@@ -126,7 +126,7 @@ impl StreamState {
         .transpose()
     }
 
-    /// Has the leader index the messages in `from..end`.
+    /// Marks the messages in `from..end` for indexing by the leader.
     pub(super) fn set_backlog(&mut self, rows: &mut Rows, from: u64, end: u64) {
         let key = deadline::backlog_key(rows.group(), self.id);
         match from < end {
@@ -136,7 +136,7 @@ impl StreamState {
         self.cursors = None;
     }
 
-    /// Nothing is due before this time. `None` if nothing will be until the stream changes.
+    /// Lower bound on the next deadline. `None` if nothing can become due until the stream changes.
     pub fn next_deadline_ns(&self) -> Option<u64> {
         let config = &self.config;
         if !config.is_timed() || self.msgs == 0 || config.sealed || !self.is_here() || config.is_importing() {
@@ -204,7 +204,7 @@ impl StreamState {
 }
 
 impl View {
-    /// When a schedule fires next, or 0 if the message is none.
+    /// The next firing time of a schedule, or 0 if the message is not a schedule.
     pub fn firing_ns(&self, id: StreamId, seq: u64) -> Result<u64, StorageError> {
         self.stream(id)
             .map_or(Ok(0), |stream| stream.firing_ns(&self.cx.rows, seq))
@@ -252,7 +252,7 @@ impl View {
 }
 
 impl Leaving {
-    /// The progress of the stream's schedules.
+    /// Builds the move steps that carry the next firing times of the stream's schedules.
     pub(super) fn schedules(&self, view: &View) -> Result<Vec<Command>, StorageError> {
         let (rows, mut commands) = (&view.cx.rows, Vec::new());
         let [from, to] =

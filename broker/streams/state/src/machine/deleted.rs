@@ -1,4 +1,4 @@
-//! Which messages between a stream's first and last were removed.
+//! Tracks interior deletions: removed messages between a stream's first and last sequence.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -13,27 +13,27 @@ use crate::command::StreamId;
 use crate::keys::deleted::{self, Bits, SEQS};
 use crate::keys::{Kind, of_stream};
 
-/// Blocks in RAM at most, when nothing of them has changed.
+/// Number of cached blocks above which the clean ones are evicted.
 const MAX_HELD: usize = 64;
 
-/// Removals that are remembered one by one.
+/// Maximum recent deletions that are tracked individually.
 const MAX_RECENT: usize = 1024;
 
-/// Blocks that are looked up one by one when counting; more are read one after the other.
+/// A count over at most this many blocks uses point lookups; a wider one scans.
 const FEW: u64 = 4;
 
-/// What a block costs at a checkpoint, about.
+/// Estimated checkpoint size of a block.
 const BLOCK_BYTES: usize = (SEQS / 8) as usize + 24;
 
-/// Removed messages of a stream, by blocks of sequences.
+/// A stream's deleted sequences, as one bitmap per block.
 #[derive(Debug, Default)]
 pub(crate) struct Deleted {
-    /// Blocks that changed, and some that were used lately; true: not in the rows as it is here.
+    /// Dirty and recently used blocks, each with its dirty flag.
     held: HashMap<u64, (Bits, bool)>,
     pub(super) recent: Recent,
 }
 
-/// The messages that were removed last, but for those that were the first then. It is not kept over a restart.
+/// The most recent interior deletions, and their total count. Not persisted.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     count: u64,
@@ -51,13 +51,13 @@ impl Recent {
 }
 
 impl StreamState {
-    /// Removals behind the first message, since the machine was opened.
+    /// Number of interior deletions since the state machine was opened.
     #[inline]
     pub fn removals_inside(&self) -> u64 {
         self.deleted.recent.count
     }
 
-    /// The sequences of the last `count` of them; `None`: these are too many to remember.
+    /// Sequences of the last `count` interior deletions; `None` if not that many are tracked.
     #[inline]
     pub fn removed_inside(&self, count: u64) -> Option<impl Iterator<Item = u64>> {
         let seqs = &self.deleted.recent.seqs;
@@ -66,15 +66,15 @@ impl StreamState {
     }
 }
 
-/// What removing a message did.
+/// The result of marking a message as deleted.
 pub(crate) struct Set {
-    /// All of the 64 around it are removed.
+    /// Whether all 64 sequences in its bitmap word are now deleted.
     pub(crate) is_word_full: bool,
     pub(crate) changed_bytes: usize,
 }
 
 impl Deleted {
-    /// Removes a message.
+    /// Marks a message as deleted.
     pub(crate) fn set(&mut self, rows: &Rows, stream: StreamId, seq: u64) -> Result<Set, StorageError> {
         let (bits, is_changed) = self.hold(rows, stream, seq / SEQS)?;
         bits.set(seq % SEQS);
@@ -88,8 +88,8 @@ impl Deleted {
         })
     }
 
-    /// Removes all from `from` to `to`, both included, which never were here. Returns about what that costs at a checkpoint,
-    /// besides rows: however many they are, it is little.
+    /// Marks the never-stored sequences `from..=to` as deleted. Full blocks go directly to the rows. Returns the estimated
+    /// checkpoint size of the partial blocks, which is small for any range.
     pub(crate) fn set_all(
         &mut self,
         rows: &mut Rows,
@@ -126,7 +126,7 @@ impl Deleted {
         }
     }
 
-    /// Sees to it that looking at the sequences from `from` to `to` reads no row.
+    /// Caches the blocks of `from..=to`, so that lookups in that range read no rows.
     pub(crate) fn hold_range(
         &mut self,
         rows: &Rows,
@@ -140,21 +140,21 @@ impl Deleted {
         Ok(())
     }
 
-    /// Puts what changed into the batch.
+    /// Adds the dirty blocks to a checkpoint batch.
     pub(crate) fn save(&self, batch: &mut Batch, group: u32, stream: StreamId) {
         for (block, (bits, _)) in self.held.iter().filter(|(_, (_, is_changed))| *is_changed) {
             batch.put(deleted::key(group, stream, *block), bits.encode());
         }
     }
 
-    /// The store has what was put into the last batch.
+    /// Marks all blocks as clean after the checkpoint was written.
     pub(crate) fn written(&mut self) {
         for (_, is_changed) in self.held.values_mut() {
             *is_changed = false;
         }
     }
 
-    /// Forgets what the rows have, if it is much.
+    /// Evicts the clean blocks if the cache is over its limit.
     pub(crate) fn forget(&mut self) {
         if self.held.len() > MAX_HELD {
             self.held.retain(|_, (_, is_changed)| *is_changed);
@@ -174,7 +174,7 @@ impl Deleted {
         }
     }
 
-    /// The first at or after `seq` that was not removed.
+    /// The first sequence at or after `seq` that is not deleted.
     pub(crate) fn next_live(&self, rows: &Rows, stream: StreamId, mut seq: u64) -> Result<u64, StorageError> {
         loop {
             let offset = self.with(rows, stream, seq / SEQS, |bits| match bits {
@@ -188,7 +188,7 @@ impl Deleted {
         }
     }
 
-    /// How many from `from` to `to`, both included, were removed.
+    /// Counts the deleted sequences in `from..=to`.
     pub(crate) fn count(
         &self,
         rows: &Rows,
@@ -231,7 +231,7 @@ impl Deleted {
         Ok(count)
     }
 
-    /// Shows those from `from` to `to`, both included, in order, until told to stop.
+    /// Visits the deleted sequences in `from..=to` in order, until `visit` breaks.
     pub(crate) fn each(
         &self,
         rows: &Rows,
@@ -271,7 +271,7 @@ impl Deleted {
                 flow = show_all(block, bits);
             }
             if flow.is_continue() {
-                // What is held is newer than the row.
+                // A cached block is newer than its row.
                 flow = match held.next_if(|(held, _)| *held == block) {
                     Some((_, bits)) => show_all(block, bits),
                     None => show_all(block, &decode(rows, value)?),
@@ -286,7 +286,7 @@ impl Deleted {
         Ok(())
     }
 
-    /// The stream's first sequence went from `from` to `to`: drops what is wholly before it.
+    /// Drops the blocks that lie entirely before the stream's first sequence, which advanced from `from` to `to`.
     pub(crate) fn trim(
         &mut self,
         rows: &mut Rows,
@@ -299,7 +299,7 @@ impl Deleted {
             return Ok(());
         }
         self.held.retain(|block, _| *block >= end);
-        // What is before `from` went when the stream's first sequence came there.
+        // Blocks before `from` were dropped by earlier calls.
         let behind = deleted::key(rows.group(), stream, end);
         let mut keys = Vec::new();
         rows.scan(
@@ -314,7 +314,7 @@ impl Deleted {
         Ok(())
     }
 
-    /// All messages of the stream are gone.
+    /// Drops all blocks after the stream became empty.
     pub(crate) fn clear(&mut self, rows: &mut Rows, stream: StreamId) {
         self.held.clear();
         rows.delete_prefix(&of_stream(rows.group(), Kind::Deleted, stream));

@@ -1,4 +1,4 @@
-//! Reading a stream, as commands for the group that it moves to.
+//! The source side of a stream move: reads a stream as commands for the target group.
 
 use std::ops::{ControlFlow, Range};
 
@@ -17,19 +17,19 @@ use crate::keys::msg_id::{self, Seen};
 use crate::keys::{Kind, of_stream};
 use crate::matching::Filters;
 
-/// Messages that are looked up at once.
+/// Message positions that are looked up under one hold of the state lock.
 const LOOKED_UP: usize = 256;
 
-/// Ranges of removed messages of one command.
+/// Maximum ranges of deleted messages per command.
 const RANGES: usize = 1024;
 
-/// Message ids that are looked at before others have their turn.
+/// Maximum message ID or writer rows scanned under one hold of the state lock.
 const IDS_LOOKED_AT: usize = 4096;
 
-/// About what an id costs besides its bytes.
+/// Estimated encoding overhead per message ID.
 const ID_BYTES: usize = 16;
 
-/// Encoded commands, one after the other, and where each ends.
+/// Concatenated encoded commands, with their end offsets.
 #[derive(Debug, Default)]
 pub struct Commands {
     pub bytes: Vec<u8>,
@@ -47,14 +47,14 @@ impl Commands {
     }
 }
 
-/// A stream that leaves by a move.
+/// Identifies a stream move on its source, and builds its commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Leaving {
     pub stream: StreamId,
     pub number: u64,
 }
 
-/// Which message ids were said already: all of messages below `seq`, which stand in buckets up to `bucket`.
+/// Progress of copying message IDs: those of all messages below `seq` are sent, and they lie in buckets up to `bucket`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdMark {
     bucket: u64,
@@ -70,7 +70,8 @@ impl Leaving {
         }
     }
 
-    /// Messages from `from` on, about `room` bytes of them; and where to go on. Empty: there are no more. Blocking: they are read.
+    /// Encodes about `max_bytes` of messages starting at `from`, and returns them with the sequence to continue at. Empty at the
+    /// end of the stream. Blocks on disk reads.
     pub fn messages(
         &self,
         machine: &GroupMachine,
@@ -92,7 +93,7 @@ impl Leaving {
                 if commands.bytes.len() >= room {
                     break;
                 }
-                // It is in a record that covers several, and is said already.
+                // Already sent as part of a batch record.
                 if position.seq < next {
                     continue;
                 }
@@ -122,7 +123,7 @@ impl Leaving {
         Ok((commands, next))
     }
 
-    /// The sequence behind the message; `None`: the entry does not have it any more.
+    /// Encodes a message's record, and returns the sequence after it. `None` if the entry no longer contains it.
     fn take_in(&self, entry: &Bytes, position: &Position, commands: &mut Commands) -> Option<u64> {
         let reader = EntryReader::new(entry).ok()?;
         let (_, record) = record_in(&reader, position.ordinal as usize).ok().flatten()?;
@@ -137,7 +138,8 @@ impl Leaving {
         Some(seq + u64::from(record.messages()))
     }
 
-    /// A batch arrives whole, also with what was removed of it before the move began.
+    /// Encodes the deletions within a batch record. The record is sent whole, including messages that were removed before the
+    /// move began.
     fn gone_of_batch(
         &self,
         machine: &GroupMachine,
@@ -153,7 +155,7 @@ impl Leaving {
         Ok(())
     }
 
-    /// What can not be read was removed meanwhile, or is lost.
+    /// Skips an unreadable message that was removed in the meantime. If it is still indexed, it is lost, which is an error.
     fn skip_removed(&self, machine: &GroupMachine, position: &Position) -> Result<u64, StorageError> {
         let still = machine.look(|view| view.position(self.stream, position.seq))?;
         match still {
@@ -165,7 +167,8 @@ impl Leaving {
         }
     }
 
-    /// Message ids that `mark` does not have, about `room` bytes of them at a time, for as long as there are some.
+    /// Encodes about `max_bytes` of the message IDs after `mark`. `from` is the scan cursor, and is `None` again after the last
+    /// call.
     pub fn ids(
         &self,
         view: &mut View,
@@ -208,8 +211,8 @@ impl Leaving {
         Ok(commands)
     }
 
-    /// What of the stream's messages was removed: commands to be given until each is done. `since`: what
-    /// [`removals_inside`](StreamState::removals_inside) was when all that was removed before was known; `None`: nothing is.
+    /// Builds the commands for the stream's deletions; each must be repeated until it is done. `since` is the
+    /// [`interior_deletion_count`](StreamState::interior_deletion_count) when deletions were last sent, or `None` to send all.
     pub fn gone(&self, view: &mut View, since: Option<u64>) -> Result<Vec<Command>, StorageError> {
         let Some(stream) = view.streams.get(&self.stream) else {
             return Ok(Vec::new());
@@ -249,7 +252,7 @@ impl Leaving {
         })
     }
 
-    /// All consumers.
+    /// Builds a command for each consumer.
     pub fn consumers(&self, view: &View) -> Vec<Command> {
         let of_stream = view.stream(self.stream).into_iter();
         let all = of_stream.flat_map(|stream| stream.consumers());
@@ -262,7 +265,8 @@ impl Leaving {
         .collect()
     }
 
-    /// Some writers from an id on, and the id to go on with. Behind the last one comes the ledger.
+    /// Builds commands for a page of writers starting at ID `from`, and returns the ID to continue at. The last page ends with
+    /// the transaction state.
     pub fn writers(&self, view: &View, from: u64) -> Result<(Vec<Command>, Option<u64>), StorageError> {
         let Some(ledger) = view.stream(self.stream).and_then(|stream| stream.ledger.as_ref()) else {
             return Ok((Vec::new(), None));
@@ -280,7 +284,7 @@ impl Leaving {
         Ok((writers.chain(ledger).map(|step| self.step(step)).collect(), next))
     }
 
-    /// What says that all was said; `None`: there is no such stream.
+    /// Builds the final `Verify` step; `None` if the stream does not exist.
     pub fn settle(&self, view: &View) -> Option<Command> {
         let stream = view.stream(self.stream)?;
         Some(self.step(Step::Settle {
@@ -291,7 +295,7 @@ impl Leaving {
 }
 
 impl View {
-    /// What begins the taking in of a stream; `None`: there is no such stream.
+    /// Builds the `Prepare` step that starts a move; `None` if the stream does not exist.
     pub fn arrival(&mut self, leaving: Leaving) -> Result<Option<Command>, StorageError> {
         let Some(first_seq) = self.stream(leaving.stream).map(|stream| stream.first_seq) else {
             return Ok(None);
@@ -309,7 +313,7 @@ impl View {
         }))
     }
 
-    /// All ids that there are now are below it.
+    /// A mark that covers all of the stream's current message IDs.
     pub fn id_mark(&self, stream: StreamId) -> IdMark {
         let state = self.stream(stream);
         IdMark {

@@ -1,7 +1,7 @@
-//! Looking at the state without waiting for the disk.
+//! Reads of the state that never wait for the disk while holding its lock.
 //!
-//! While somebody looks, the state stands still, and whoever applies or looks next waits. So a look that may concern old
-//! messages says what it missed; a thread for that fetches it, and the look is taken again.
+//! Holding the lock blocks apply and all other readers. A query that may touch old messages therefore reports its first cache
+//! miss; a reader thread loads that data, and the query is repeated.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -12,29 +12,29 @@ use mainstem_storage::StorageError;
 use super::{GroupMachine, View};
 use crate::keys;
 
-/// How often a look may miss what it had before, until it waits for the disk after all.
+/// Number of misses on already fetched data after which a query reads the disk under the lock.
 const MAX_AGAIN: u32 = 16;
 
-/// Things that were fetched and are remembered.
+/// Maximum fetched items that are tracked to detect repeated misses.
 const REMEMBERED: usize = 1024;
 
-/// What is fetched beyond what was missed: at first, and at most.
+/// Base size of the read-ahead, which doubles with each miss up to the limits below.
 const FIRST_BYTES: usize = 8 << 10;
 const MOST_BYTES: usize = 64 << 20;
 const MOST_ENTRY_BYTES: usize = 256 << 10;
 
-/// Something that a look missed.
+/// Data that a cache-only query needed but did not find in memory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Missed {
     Entry(u64),
     Row(Vec<u8>),
-    /// Rows from a key on, up to a bound.
+    /// A forward scan: start key and end bound.
     Rows(Vec<u8>, Vec<u8>),
-    /// Rows from a key back, down to a bound.
+    /// A backward scan: start key and lower bound.
     RowsBefore(Vec<u8>, Vec<u8>),
 }
 
-/// Whether whoever looks waits for the disk, and else what was missed first.
+/// Whether reads are restricted to the cache, and the first miss if so.
 #[derive(Debug, Default)]
 pub(super) struct Patience {
     is_short: Cell<bool>,
@@ -51,7 +51,7 @@ impl Patience {
         self.missed.take();
     }
 
-    /// Notes what was asked for, if the answer is that it has to be read.
+    /// Records the miss if `error` says that the data is only on disk.
     pub(super) fn note(&self, error: &StorageError, missed: impl FnOnce() -> Missed) {
         if matches!(error, StorageError::OnDisk) {
             self.missed.borrow_mut().get_or_insert_with(missed);
@@ -59,17 +59,17 @@ impl Patience {
     }
 }
 
-/// What a look that is taken again and again has missed.
+/// The cache misses of a query over its retries.
 #[derive(Debug, Default)]
 pub struct Misses {
     fetched: BTreeSet<Missed>,
     times: u32,
-    /// How often it was something that had been fetched.
+    /// Number of misses on data that had already been fetched.
     again: u32,
 }
 
 impl Misses {
-    /// Notes what was missed now. Returns how many bytes to fetch beyond it; `None`: fetching leads nowhere.
+    /// Records a miss. Returns the bytes to read ahead, or `None` if fetching makes no progress.
     pub fn note(&mut self, missed: &Missed) -> Option<usize> {
         if self.fetched.len() >= REMEMBERED {
             self.fetched.clear();
@@ -85,8 +85,8 @@ impl Misses {
 }
 
 impl GroupMachine {
-    /// Looks at the state, as [`with`](GroupMachine::with), but reads nothing from the disk meanwhile. Where something was missed,
-    /// the result means nothing: it is to be [fetched](GroupMachine::fetch), and the look to be taken again.
+    /// Like [`with`](GroupMachine::with), but never reads from disk. If a miss is returned, the result is invalid:
+    /// [fetch](GroupMachine::fetch) the data and repeat the query.
     pub fn glance<R>(&self, look: impl FnOnce(&mut View) -> R) -> (R, Option<Missed>) {
         let mut view = self.lock();
         view.cx.rows.patience.set(true);
@@ -96,7 +96,7 @@ impl GroupMachine {
         (found, missed)
     }
 
-    /// Looks at the state with what it takes of the disk, but with the state free while that is read. Blocking.
+    /// Runs `query`, fetching its cache misses without the lock held and retrying. Blocking.
     pub fn look<R>(
         &self,
         mut look: impl FnMut(&mut View) -> Result<R, StorageError>,
@@ -112,7 +112,7 @@ impl GroupMachine {
         }
     }
 
-    /// Reads what was missed, and about `ahead_bytes` beyond it, so that it is in RAM for a while. Blocking.
+    /// Loads the missed data and about `ahead_bytes` beyond it into the cache. Blocking.
     pub fn fetch(&self, missed: &Missed, ahead_bytes: usize) -> Result<(), StorageError> {
         match missed {
             Missed::Entry(index) => self.fetch_entries(*index, ahead_bytes.min(MOST_ENTRY_BYTES)),
@@ -152,7 +152,7 @@ impl GroupMachine {
         for next in index.. {
             match self.log.get(self.group, next) {
                 Ok(entry) => bytes += entry.len(),
-                // Nobody needs it any more, or the log ends here.
+                // The entry was reclaimed, or the log ends here.
                 Err(StorageError::Missing { .. }) => break,
                 Err(error) => return Err(error),
             }

@@ -1,4 +1,4 @@
-//! Applying a [`Group`] of publishes.
+//! Applies a [`Group`] of publishes.
 
 use foldhash::{HashMap, HashSet};
 use mainstem_record::EntryReader;
@@ -16,7 +16,7 @@ use crate::error::{Error, StoreRefusal};
 
 type Member<'a> = (Place, Publish<'a>, Message<'a>);
 
-/// What the messages of an atomic batch that were checked so far would add.
+/// The totals that the already checked messages of an atomic batch would add to the stream.
 #[derive(Default)]
 struct Added<'a> {
     msgs: u64,
@@ -34,7 +34,7 @@ fn wrong_sequence() -> Error {
 }
 
 impl View {
-    /// Appends the outcomes of the group at `place` and of its members.
+    /// Applies the group at `slot`, and appends its outcome and those of its members.
     pub(super) fn publish_group(
         &mut self,
         entry: &EntryReader<'_>,
@@ -88,7 +88,7 @@ impl StreamState {
         Ok(None)
     }
 
-    /// All conditions refer to the stream as it was before the batch.
+    /// Stores an atomic batch completely or not at all. All conditions refer to the stream as it was before the batch.
     fn publish_all(
         &mut self,
         cx: &mut Context,
@@ -160,7 +160,7 @@ impl StreamState {
         }
     }
 
-    /// Checks limits against the sum of the messages, of which the last has this subject.
+    /// Checks the stream's limits against the batch so far, whose last message has this subject.
     fn overflow(
         &mut self,
         cx: &Context,

@@ -1,4 +1,4 @@
-//! What the streams of each account hold, for whoever sees to limits.
+//! Tracks the bytes that each account's streams use in a group, for enforcing limits.
 
 use std::sync::Arc;
 
@@ -6,26 +6,26 @@ use foldhash::HashMap;
 
 use crate::config::Storage;
 
-/// Bytes of the streams of a group.
+/// Bytes stored in a group, by account and storage type.
 #[derive(Default)]
 pub(crate) struct Held {
     holders: Vec<Holder>,
     numbers: HashMap<(Arc<str>, Storage), usize>,
-    /// Holders that hold more or less than was told.
+    /// Indexes of the counters that changed since the last report.
     changed: Vec<usize>,
 }
 
-/// An account, with one kind of storage.
+/// The usage of one account and storage type.
 struct Holder {
     account: Arc<str>,
     storage: Storage,
     bytes: i64,
-    /// What was told of them.
+    /// The value of `bytes` at the last report.
     told: i64,
     is_changed: bool,
 }
 
-/// An account holds so much more than the last time.
+/// The change in an account's usage since the last report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grown {
     pub account: Arc<str>,
@@ -34,7 +34,7 @@ pub struct Grown {
 }
 
 impl Held {
-    /// The number of a holder.
+    /// Returns the index of a counter, creating it if needed.
     pub(crate) fn holder(&mut self, account: &Arc<str>, storage: Storage) -> usize {
         let key = (Arc::clone(account), storage);
         *self.numbers.entry(key).or_insert_with(|| {
@@ -61,7 +61,7 @@ impl Held {
         !self.changed.is_empty()
     }
 
-    /// What changed since the last call.
+    /// Returns the changes since the last call.
     pub(crate) fn take(&mut self) -> Vec<Grown> {
         let changed = std::mem::take(&mut self.changed);
         let grown = changed.into_iter().map(|number| {
@@ -76,7 +76,7 @@ impl Held {
         grown.collect()
     }
 
-    /// These were told of `other`, whose place this takes.
+    /// Inherits the values reported by `other`, which this tracker replaces, so that the next report has only the differences.
     pub(crate) fn replace(&mut self, other: &Self) {
         for holder in &other.holders {
             let number = self.holder(&holder.account, holder.storage);

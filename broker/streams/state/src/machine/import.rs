@@ -1,4 +1,4 @@
-//! Storing messages and consumers as they are elsewhere: for mirrors and migrations.
+//! Stores messages and consumers with the sequences and state that they have elsewhere, for mirrors and migrations.
 
 use mainstem_storage::StorageError;
 
@@ -20,7 +20,7 @@ fn invalid(why: &'static str) -> Error {
 }
 
 impl StreamState {
-    /// Why the stream takes no publishes: its sequences are assigned elsewhere.
+    /// Returns an error if the stream refuses publishes because its sequences are assigned elsewhere.
     #[inline]
     pub(super) fn check_writable(&self) -> Option<Error> {
         if self.config.mirror.is_some() {

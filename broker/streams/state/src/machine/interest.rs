@@ -1,4 +1,4 @@
-//! Which consumers of a stream want a subject.
+//! An index from subjects to the consumers whose filters match them.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use mainstem_core::interest::{Trie, Value};
 use crate::command::ConsumerId;
 use crate::matching::Filters;
 
-/// The consumers that have a filter.
+/// The consumers that share one filter.
 #[derive(Clone, Default)]
 struct Ids(BTreeSet<ConsumerId>);
 
@@ -17,7 +17,7 @@ impl Value for Ids {
     }
 }
 
-/// The filters of all consumers.
+/// The filters of all of a stream's consumers.
 #[derive(Default)]
 pub(crate) struct Interest(Trie<Ids>);
 
@@ -34,7 +34,7 @@ impl Interest {
         }
     }
 
-    /// Some consumer for which `is_meant` wants the subject.
+    /// Whether any consumer that matches the subject satisfies `predicate`.
     pub(crate) fn is_any(&self, subject: &[u8], mut is_meant: impl FnMut(ConsumerId) -> bool) -> bool {
         let mut found = false;
         self.0.visit(subject, &mut |ids: &Ids| {

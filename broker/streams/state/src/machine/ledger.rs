@@ -1,4 +1,4 @@
-//! Where a stream begins and is stable, when its messages were made, and removals that leave its beginning where it is.
+//! A stream's start and stable sequences, producer timestamps and leader epochs, and removals that do not advance the start.
 
 use std::collections::VecDeque;
 
@@ -13,14 +13,14 @@ use crate::error::Error;
 use crate::keys::ledger::{Ledger, Period};
 use crate::matching::Filters;
 
-/// Periods of a stream, and sequences that each has at least. Few in tests.
+/// Maximum producer timestamp periods per stream; the next constant is their minimum length in sequences. Small in tests.
 const MAX_PERIODS: usize = if cfg!(test) { 4 } else { 64 };
 const PERIOD_SEQS: u64 = if cfg!(test) { 2 } else { 1024 };
-/// Leader epochs that a stream remembers.
+/// Maximum leader epochs tracked per stream.
 const MAX_EPOCHS: usize = 256;
 
 impl StreamState {
-    /// Who reads from here on has missed nothing.
+    /// The log start sequence: a reader that starts here misses no messages.
     #[inline]
     pub fn start_seq(&self) -> u64 {
         self.ledger
@@ -28,7 +28,7 @@ impl StreamState {
             .map_or(self.first_seq, |ledger| ledger.start_seq)
     }
 
-    /// The last sequence before any message of an open transaction. Readers go no further, unless they ask for that.
+    /// The last sequence before any message of an open transaction. Readers stop there unless they ask for uncommitted messages.
     #[inline]
     pub fn stable_seq(&self) -> u64 {
         let open = self.ledger.iter().flat_map(|ledger| ledger.open.values());
@@ -39,7 +39,7 @@ impl StreamState {
         first.map_or(self.last_seq, |first| first.max(self.start_seq()) - 1)
     }
 
-    /// The ledger, which is about to change.
+    /// Returns the transaction state for modification, creating it if needed.
     pub(super) fn ledger_mut(&mut self, cx: &mut Context) -> &mut Ledger {
         self.note_state(cx);
         let start_seq = self.first_seq;
@@ -51,7 +51,7 @@ impl StreamState {
         })
     }
 
-    /// All before this sequence is removed, and who has not read it has missed it.
+    /// Advances the start sequence to `seq`, after a removal that counts as data loss for readers behind it.
     pub(super) fn start_at(&mut self, seq: u64) {
         if let Some(ledger) = &mut self.ledger {
             ledger.start_seq = ledger.start_seq.max(seq);
@@ -59,7 +59,8 @@ impl StreamState {
         }
     }
 
-    /// Removes messages that nobody misses, a step at most. What is left of them stays in `ranges`.
+    /// Removes aborted or compacted messages without advancing the start sequence, up to the per-command limit. The remainder
+    /// stays in `ranges`.
     pub(super) fn remove_unmissed(
         &mut self,
         cx: &mut Context,
@@ -112,7 +113,7 @@ impl Ledger {
         }
     }
 
-    /// Takes in the time of a record that was stored just now.
+    /// Merges in the producer timestamp of a record that was just stored.
     pub(super) fn note_made(&mut self, new: Period) {
         let width = new.first_seq.saturating_sub(self.start_seq) / MAX_PERIODS as u64;
         let periods = &mut self.periods;
@@ -140,13 +141,13 @@ impl Period {
 }
 
 impl View {
-    /// As [`StreamState::stable_seq`]; 0: there is no such stream.
+    /// See [`StreamState::stable_seq`]; 0 if the stream does not exist.
     #[inline]
     pub fn stable_seq(&self, id: StreamId) -> u64 {
         self.stream(id).map_or(0, StreamState::stable_seq)
     }
 
-    /// The last message that matches and is stable.
+    /// The last matching message at or below the stable sequence.
     #[inline]
     pub fn last_stable(&mut self, id: StreamId, filters: &Filters) -> Result<Option<Position>, StorageError> {
         match (self.last_match(id, filters)?, self.stable_seq(id)) {

@@ -1,7 +1,7 @@
-//! Length limits of queues, which count only the bodies of messages that no client holds (format 5).
+//! Length limits of queues, which count only the bodies of ready messages (format 5).
 //!
-//! A position records one size. So that the body's follows from it, a queue with a byte limit accounts for each message as
-//! its body plus [`OVERHEAD_BYTES`], or as its real size if that is larger.
+//! A position records only one size. To make the body size derivable from it, a queue with a byte limit accounts for each
+//! message as its body plus [`OVERHEAD_BYTES`], or as its real size if that is larger.
 
 use mainstem_storage::StorageError;
 
@@ -17,7 +17,7 @@ pub const MAX_READY_KEY: &str = "mainstem.queue.max_ready";
 pub const MAX_READY_BYTES_KEY: &str = "mainstem.queue.max_ready_bytes";
 
 const OVERHEAD_BYTES: u64 = 1024;
-/// Pending messages that a publish to a full queue examines. Any others count as held, and of average size.
+/// Maximum pending messages that a publish to a full queue examines. Any others count as held by clients, and of average size.
 const MAX_EXAMINED: usize = 64;
 
 fn setting(config: &StreamConfig, key: &str) -> Option<u64> {
@@ -48,7 +48,7 @@ impl Padding {
         }
     }
 
-    /// What a stored message counts towards the byte limit.
+    /// The bytes that a stored message counts toward the queue's byte limit.
     #[inline]
     pub fn weight(self, seq: u64, size: u32) -> u32 {
         size.saturating_sub(self.bytes(seq) as u32)

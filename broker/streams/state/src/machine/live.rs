@@ -1,4 +1,4 @@
-//! How many bytes of the log are needed, a bucket of entries each.
+//! Tracks the live bytes of the log, per bucket of entries.
 
 use std::ops::{ControlFlow, Range};
 
@@ -8,10 +8,10 @@ use mainstem_storage::StorageError;
 use super::rows::Rows;
 use crate::keys::{Kind, bucket, of_kind};
 
-/// Bytes of messages that are still there.
+/// The log bytes that belong to messages that have not been removed.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
-    /// What changed since the last checkpoint.
+    /// Change in bytes per bucket since the last checkpoint.
     changed: HashMap<u64, i64>,
 }
 
@@ -28,7 +28,7 @@ impl Live {
         self.changed.len() * 24
     }
 
-    /// Puts what changed into the rows.
+    /// Folds the pending changes into the rows.
     pub(crate) fn save(&mut self, rows: &mut Rows) -> Result<(), StorageError> {
         let changed = std::mem::take(&mut self.changed);
         for (bucket, change) in changed {
@@ -42,8 +42,8 @@ impl Live {
         Ok(())
     }
 
-    /// Bytes in the entries `range`: of the buckets that it touches, the part that is its. The log ends before `end`, so the last
-    /// bucket has fewer entries to share its bytes.
+    /// Estimates the live bytes in the entries `range`, prorating the buckets that it covers partly. The log ends before `end`,
+    /// so the last bucket may have fewer entries.
     pub(crate) fn bytes(&self, rows: &Rows, range: Range<u64>, end: u64) -> Result<u64, StorageError> {
         if range.is_empty() {
             return Ok(0);

@@ -1,4 +1,4 @@
-//! What of the log is still needed.
+//! Determines which parts of the log are still needed, for log cleaning.
 
 use std::ops::Range;
 
@@ -12,11 +12,11 @@ use super::view::View;
 use crate::command::{Conditions, Publish, Share, StreamId, record_in};
 use crate::keys::run::Run;
 
-/// Where a message of a stream was looked for last: those at `place` and behind it have the sequences from `seq` on, and
-/// those before it have lower ones.
+/// Search hint for one stream: its messages at or after `log_position` have sequences from `seq` on, and earlier ones have lower
+/// sequences.
 #[derive(Default)]
 pub(super) struct Look {
-    /// The entry, and the place in it.
+    /// Entry index and ordinal.
     place: (u64, u32),
     seq: u64,
 }
@@ -94,7 +94,8 @@ impl GroupMachine {
 }
 
 impl View {
-    /// The numbers of those messages of a batch that were removed. None, unless a ledger shows that all nodes read what is thinned.
+    /// Offsets of the removed messages within a batch record. Empty unless the stream has transaction state, which proves that
+    /// all nodes can read compacted batches.
     fn gone_of(
         &mut self,
         id: StreamId,
@@ -109,7 +110,7 @@ impl View {
         Ok(gone.into_iter().map(|seq| seq - first).collect())
     }
 
-    /// The entry with the messages that are still there; `None`: none is.
+    /// Returns the entry with only the records that are still needed; `None` if there are none.
     fn strip(&mut self, index: u64, data: &Bytes) -> Result<Option<Bytes>, StorageError> {
         let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry(index, &error))?;
         let mut needed = vec![false; entry.count()];
@@ -142,7 +143,7 @@ impl View {
             .is_some_and(|seq| seq <= last))
     }
 
-    /// The sequence of the message at a place of the log; `None`: it is gone, or was never stored.
+    /// The first sequence of the record at a log position; `None` if it is no longer indexed or was never stored.
     fn seq_at(&mut self, id: StreamId, index: u64, ordinal: u32) -> Result<Option<u64>, StorageError> {
         let View {
             streams, cx, looks, ..
@@ -157,7 +158,7 @@ impl View {
         let is_behind = |run: &Run| (run.index, run.last_ordinal()) < (index, ordinal);
         let (mut low, mut high) = (look.seq.max(stream.first_seq), stream.last_seq + 1);
         let (mut next, mut found) = (high, None);
-        // Entries are stripped in order: mostly the message is the next one of its stream, or not far behind.
+        // Galloping search: entries are stripped in order, so the message is usually at or shortly after the hint.
         let mut step = 0;
         while low < high && found.is_none() {
             let middle = low + step.min((high - low) / 2);

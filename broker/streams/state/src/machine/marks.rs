@@ -83,7 +83,7 @@ impl View {
 }
 
 impl Leaving {
-    /// The stream's marks, outbox and schedules, for the group that it moves to.
+    /// Builds the move steps for the stream's forwarding marks, outbox and schedules.
     pub fn marks(&self, view: &View) -> Result<Vec<Command>, StorageError> {
         let (rows, mut commands) = (&view.cx.rows, self.outbox(view)?);
         commands.extend(self.schedules(view)?);

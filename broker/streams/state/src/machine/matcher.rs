@@ -1,7 +1,7 @@
-//! The next messages that match filters, without looking at those that do not.
+//! Finds the next messages that match filters, without reading those that do not.
 //!
-//! Of one subject, its postings say. Of filters with wildcards, the next few hundred matches are worked out at once, by
-//! whichever costs less: merging the postings of the subjects that match, or looking at every message.
+//! For a single subject, its postings give the answer. For other filters, the next few hundred matches are computed at once, by
+//! whichever is cheaper: merging the postings of the matching subjects, or scanning every message.
 
 use std::collections::{BinaryHeap, VecDeque};
 use std::ops::ControlFlow;
@@ -16,32 +16,32 @@ use super::stream::StreamState;
 use crate::command::StreamId;
 use crate::matching::Filters;
 
-/// Matches that are worked out at once. As the other bounds, low in tests.
+/// Number of matches computed at once. Like the other limits, small in tests.
 const AHEAD: usize = if cfg!(test) { 8 } else { 512 };
 
-/// Filters that are remembered, of all streams: of those who go on, and of those who ask once.
+/// Maximum cached filter sets across all streams, for sequential readers. The next constant is the limit for one-off lookups.
 const REMEMBERED: usize = if cfg!(test) { 2 } else { 1024 };
 const REMEMBERED_ONCE: usize = if cfg!(test) { 1 } else { 64 };
 
-/// Messages at the end, or near where a single match is looked for, that are looked at one by one in any case.
+/// Within this distance of the stream's end, or of the start of a one-off lookup, messages are always scanned individually.
 const NEAR: u64 = if cfg!(test) { 4 } else { 256 };
 
-/// Messages that are looked at, one by one, before giving the caller a turn.
+/// Maximum sequences covered by one scan.
 const LOOK: u64 = if cfg!(test) { 16 } else { 65_536 };
 
-/// Work of reading a subject's row, in messages looked at.
+/// Cost of reading a subject's row, in units of scanned messages.
 const SUBJECT_COST: u64 = 8;
 
-/// Refills before it is worked out anew what costs less.
+/// Number of refills before the cheaper strategy is chosen again.
 const PLAN_FOR: u32 = 64;
 
-/// Matches of filters that were worked out.
+/// Precomputed matches of one filter set.
 #[derive(Debug, Default)]
 struct Ahead {
     seqs: VecDeque<u64>,
-    /// All matches from here ...
+    /// Start of the range for which `seqs` has all matches.
     from: u64,
-    /// ... to here are in `seqs`.
+    /// Inclusive end of that range.
     through: u64,
     plan: Plan,
     plan_left: u32,
@@ -54,7 +54,7 @@ enum Plan {
     Look,
 }
 
-/// What was worked out, by stream and filters.
+/// Precomputed matches, by stream and filter set.
 #[derive(Debug, Default)]
 struct Memory {
     ahead: HashMap<StreamId, HashMap<Filters, Ahead>>,
@@ -85,7 +85,7 @@ impl Memory {
         of_stream.entry(filters.clone()).or_default()
     }
 
-    /// Forgets some filters, no matter which.
+    /// Evicts an arbitrary filter set.
     fn forget_one(&mut self) {
         let Some((&stream, of_stream)) = self.ahead.iter_mut().next() else {
             return;
@@ -100,22 +100,22 @@ impl Memory {
     }
 }
 
-/// Finds matches, and remembers what it worked out.
+/// Finds matching messages and caches the results.
 #[derive(Debug, Default)]
 pub(crate) struct Matcher {
     going_on: Memory,
-    /// Of those who ask once, so that the others' is not forgotten for it.
+    /// Separate cache for one-off lookups, so that they do not evict the entries of sequential readers.
     once: Memory,
 }
 
 impl Matcher {
-    /// A stream is gone.
+    /// Drops the cached matches of a deleted stream.
     pub(crate) fn forget(&mut self, stream: StreamId) {
         self.going_on.forget(stream);
         self.once.forget(stream);
     }
 
-    /// The first message at or after `from` that matches, for whoever does not go on from there.
+    /// Like [`next`](Self::next), for a caller that will not continue from the result.
     pub(crate) fn next_once(
         &mut self,
         cx: &mut Context,
@@ -140,7 +140,7 @@ impl Matcher {
             .next(cx, stream, filters, from)
     }
 
-    /// The first message at or after `from` that matches.
+    /// The first matching message at or after `from`.
     pub(crate) fn next(
         &mut self,
         cx: &mut Context,
@@ -173,7 +173,7 @@ impl StreamState {
         self.subjects.next(&cx.rows, self.id, subject, from)
     }
 
-    /// The last message that matches. It is mostly one of the last of all.
+    /// The last matching message. Checks the newest messages first, since it is usually among them.
     pub(super) fn last_match(
         &mut self,
         cx: &mut Context,
@@ -203,8 +203,8 @@ impl StreamState {
         Ok(last)
     }
 
-    /// Looks at every message from `from` to `end`, for `limit` that match. `looked` says how far it came, also where it could not
-    /// go on.
+    /// Scans the messages in `from..=end` for up to `limit` matches. `scanned_to` tracks the progress, even if an error ends the
+    /// scan.
     fn look(
         &mut self,
         cx: &mut Context,
@@ -245,14 +245,14 @@ impl Ahead {
             self.seqs.clear();
             self.through = from.saturating_sub(1);
         }
-        // Where this can not go on for an error, it goes on from there when it is asked again.
+        // Update this first, so that a retry after an error or cache miss resumes instead of restarting.
         self.from = from;
         while self.seqs.front().is_some_and(|seq| *seq < from) {
             self.seqs.pop_front();
         }
         loop {
             while let Some(seq) = self.seqs.front().copied() {
-                // It may have been removed meanwhile.
+                // The message may have been removed since it was cached.
                 if stream.is_live(&cx.rows, seq)? {
                     return Ok(Some(seq));
                 }
@@ -287,7 +287,7 @@ impl Ahead {
         }
     }
 
-    /// Looks at every message.
+    /// Refills by scanning every message.
     fn look(
         &mut self,
         cx: &mut Context,
@@ -299,7 +299,7 @@ impl Ahead {
         stream.look(cx, filters, (from, end), AHEAD, &mut self.seqs, &mut self.through)
     }
 
-    /// Merges the postings of all subjects that match.
+    /// Refills by merging the postings of all matching subjects.
     fn merge(
         &mut self,
         cx: &mut Context,
@@ -334,7 +334,7 @@ impl Ahead {
     }
 }
 
-/// Which way costs less to find the next [`AHEAD`] matches.
+/// Chooses the cheaper way to find the next [`MATCHES_PER_REFILL`] matches.
 fn plan(cx: &Context, stream: &StreamState, filters: &Filters) -> Result<Plan, StorageError> {
     let (mut subjects, mut matching) = (0_u64, 0_u64);
     stream.subjects.scan(&cx.rows, stream.id, filters, |_, row| {

@@ -1,4 +1,4 @@
-//! Making a state consistent again that lost rows. For `mainstem doctor`: nobody uses the group.
+//! Repairs a state that lost rows, for `mainstem doctor`. The group must not be running.
 
 use std::ops::Range;
 
@@ -12,12 +12,12 @@ use super::view::View;
 use crate::command::StreamId;
 use crate::keys::{Kind, of_kind};
 
-/// Messages between two looks at how much is to be written.
+/// Messages reindexed between two checkpoints.
 const STEP: usize = 10_000;
 
 impl GroupMachine {
-    /// Works out anew which messages the streams `hurt` have and under which subjects, from their runs and from the log,
-    /// and how much of the log is needed. Returns how many messages each of them lost.
+    /// Rebuilds the message counts and subject indexes of the `damaged` streams from their runs and the log, and recomputes the
+    /// log's live bytes. Returns the number of messages that each of them lost.
     pub fn mend(
         &self,
         state: &dyn StateStore,
@@ -28,7 +28,7 @@ impl GroupMachine {
 }
 
 impl View {
-    /// The sequences of a stream's messages that cannot be read any more.
+    /// The sequence ranges of a stream's messages that can no longer be read.
     pub fn unreadable(&mut self, id: StreamId) -> Result<Vec<Range<u64>>, StorageError> {
         let mut lost: Vec<Range<u64>> = Vec::new();
         let Some((stream, cx)) = self.parts(id) else {
@@ -116,7 +116,7 @@ impl StreamState {
         self.state_changed = true;
     }
 
-    /// Takes in the messages from `seq` on that are there, some at a time. Returns where to go on.
+    /// Reindexes a batch of the readable messages from `seq` on. Returns the sequence to continue at.
     fn take_back(&mut self, cx: &mut Context, mut seq: u64) -> Result<u64, StorageError> {
         for _ in 0..STEP {
             seq = self.deleted.next_live(&cx.rows, self.id, seq)?;
@@ -154,7 +154,7 @@ impl StreamState {
         Ok(seq)
     }
 
-    /// Messages from `from` to before `to` are gone. Those before the first one that is left need no mark.
+    /// Marks the lost messages in `from..to` as deleted. Those before the first surviving message need no mark.
     fn give_up(&mut self, cx: &mut Context, from: u64, to: u64) -> Result<(), StorageError> {
         if self.msgs == 0 {
             return Ok(());
@@ -165,7 +165,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Drops what is before the first message that is left; it was `before`.
+    /// Trims the indexes up to the first surviving message. `before` is the previous first sequence.
     fn begin_with_first(&mut self, cx: &mut Context, before: u64) -> Result<(), StorageError> {
         if self.msgs == 0 {
             self.begin_after(cx, self.last_seq);

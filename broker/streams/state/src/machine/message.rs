@@ -1,4 +1,4 @@
-//! A stored message, as consumers get it.
+//! A stored message, as read from the log.
 
 use bytes::Bytes;
 use mainstem_record::Record;
@@ -6,21 +6,21 @@ use mainstem_record::Record;
 use super::Position;
 use super::context::record_at;
 
-/// A message: slices of the entry that it stands in.
+/// A stored message. Its fields are slices of its log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     pub seq: u64,
     /// Nanoseconds since the Unix epoch.
     pub timestamp_ns: u64,
     pub subject: Bytes,
-    /// A block of headers as NATS writes them; empty: none.
+    /// Header block in NATS format; empty if there is none.
     pub headers: Bytes,
     pub payload: Bytes,
 }
 
 impl Message {
-    /// Finds the message in its entry; `None`: it is not there any more. Of a record that covers several messages, the
-    /// payload is the record's.
+    /// Extracts the message from its log entry; `None` if it is no longer there. For a batch record, the payload is the whole
+    /// batch.
     #[inline]
     pub fn read(entry: &Bytes, position: &Position) -> Option<Self> {
         let (subject, headers, payload) = match record_at(entry, position)? {

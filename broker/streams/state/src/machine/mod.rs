@@ -1,8 +1,8 @@
-//! The replicated state of a data group: streams, what they hold, and how far their consumers have come.
+//! The replicated state machine of a data group: its streams, their message indexes, and consumer progress.
 //!
-//! A message stands in the log and nowhere else; here is where it stands. What changes is kept in RAM until a
-//! checkpoint, and little else is: rows are read when they are needed. Applying an entry reads no clock and nothing of this
-//! node; where it needs to know the subject of an old message, it reads the log.
+//! Messages are stored only in the log; the state machine holds their positions. Changes stay in memory until a checkpoint, and
+//! other rows are read on demand. Applying an entry uses no clock and no node-local state. It reads the log when it needs the
+//! subject of an old message.
 
 mod ahead;
 mod apply;
@@ -73,17 +73,17 @@ use crate::command::StreamId;
 use crate::config::MAX_SEQ;
 use context::Context;
 
-/// Where a message is.
+/// A message's location in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub seq: u64,
-    /// The entry.
+    /// Index of the log entry.
     pub index: u64,
-    /// The record's place in the entry.
+    /// Position of the record within the entry.
     pub ordinal: u32,
-    /// The message's place in the record.
+    /// Position of the message within a batch record.
     pub part: u32,
-    /// What is accounted for it.
+    /// Accounted size in bytes.
     pub size: u32,
     /// Nanoseconds since the Unix epoch.
     pub timestamp_ns: u64,
@@ -91,20 +91,20 @@ pub struct Position {
 
 type Streams = HashMap<StreamId, Box<StreamState>, foldhash::fast::RandomState>;
 
-/// A data group's machine.
+/// A data group's state machine.
 pub struct GroupMachine {
     group: GroupId,
     log: Arc<dyn LogStore>,
     store: Arc<dyn StateStore>,
     state: Mutex<View>,
-    /// Called after entries that changed something, and where none is applied any more, with the machine's lock free.
+    /// Called without the lock held, after an entry that changed something or failed to apply.
     on_change: Box<dyn Fn() + Send + Sync>,
 }
 
 impl GroupMachine {
-    /// Opens the machine with the rows that are there. `on_change` is called when there is something to
-    /// [take](View::take_changes) or to [count](View::take_grown), so after every entry that stores a message; from the thread that
-    /// applies: it must not block.
+    /// Opens the state machine from its stored rows. `on_change` is called whenever there are [changes](View::take_changes) or
+    /// [usage deltas](View::take_usage_deltas) to take, so after every entry that stores a message. It runs on the apply thread
+    /// and must not block.
     pub fn open(
         group: GroupId,
         log: Arc<dyn LogStore>,
@@ -126,18 +126,18 @@ impl GroupMachine {
         self.group
     }
 
-    /// Looks at the state, which stands still meanwhile.
+    /// Runs `query` with the state locked. Any disk reads happen under the lock.
     pub fn with<R>(&self, look: impl FnOnce(&mut View) -> R) -> R {
         look(&mut self.lock())
     }
 
-    /// An entry's data, for [`Message::read`].
+    /// Reads a log entry's payload, for [`Message::read`].
     #[inline]
     pub fn entry(&self, index: u64) -> Result<Bytes, StorageError> {
         Ok(payload(&self.log.get(self.group, index)?))
     }
 
-    /// A message: slices of its entry. Not under the machine's lock.
+    /// Reads a message as slices of its log entry, without taking the state lock.
     #[inline]
     pub fn load(&self, position: &Position) -> Result<Message, StorageError> {
         let entry = self.entry(position.index)?;
@@ -149,7 +149,7 @@ impl GroupMachine {
 
     #[inline]
     fn lock(&self) -> MutexGuard<'_, View> {
-        // A panic leaves a state that is marked as broken, so it is safe to look at.
+        // The state is safe to access after a panic, because a panic in apply leaves it marked as broken.
         let view = self.state.lock();
         view.cx.rows.patience.set(false);
         view

@@ -1,4 +1,4 @@
-//! Message ids that were seen within a stream's duplicate window, in buckets of time.
+//! Deduplication: the message IDs within a stream's duplicate window, in time buckets.
 
 use std::collections::VecDeque;
 
@@ -8,20 +8,20 @@ use super::rows::Rows;
 use crate::command::StreamId;
 use crate::keys::msg_id::{self, Seen};
 
-/// Buckets of a window: ids are dropped a bucket at a time.
+/// Buckets per duplicate window. IDs expire one bucket at a time.
 const BUCKETS: u64 = 4;
 
-/// Ids of a stream at most; beyond, the oldest bucket is forgotten early.
+/// Maximum IDs per stream. Beyond it, the oldest bucket is dropped early.
 const MAX_IDS: u64 = if cfg!(test) { 40_000 } else { 4_000_000 };
 
-/// Buckets, oldest first: the time of its first id, and how many ids it has.
+/// A stream's ID buckets, oldest first: each has the time of its first ID and its ID count.
 #[derive(Debug, Default)]
 pub(crate) struct MsgIds {
     pub(super) buckets: VecDeque<(u64, u64)>,
 }
 
 impl MsgIds {
-    /// The message that had the id within the window.
+    /// Sequence of the message that was stored with this ID within the window, if any.
     pub(crate) fn get(
         &self,
         rows: &Rows,
@@ -52,7 +52,8 @@ impl MsgIds {
         let now_ns = seen.timestamp_ns;
         self.forget(rows, stream, now_ns.saturating_sub(window_ns));
         let bucket = match self.buckets.back_mut() {
-            // One that is full ends early: else all ids would be forgotten together. Ids of one moment have the same bucket.
+            // A full bucket is closed early, or all IDs would be dropped together. IDs with the same timestamp stay in one
+            // bucket.
             Some((first_ns, count))
                 if now_ns - *first_ns < window_ns / BUCKETS
                     && (*count < MAX_IDS / BUCKETS || now_ns == *first_ns) =>
@@ -68,7 +69,7 @@ impl MsgIds {
         rows.put(msg_id::key(rows.group(), stream, bucket, id), seen.encode());
     }
 
-    /// Takes in an id of a bucket, which another group gave it.
+    /// Adds an ID from a moved stream to its original bucket.
     pub(super) fn take(
         &mut self,
         rows: &mut Rows,
@@ -91,11 +92,11 @@ impl MsgIds {
         Ok(())
     }
 
-    /// Drops buckets whose ids are all from before `before_ns`.
+    /// Drops the buckets whose IDs all predate `before_ns`, and the oldest ones while over the limit.
     fn forget(&mut self, rows: &mut Rows, stream: StreamId, before_ns: u64) {
         let mut total: u64 = self.buckets.iter().map(|(_, count)| count).sum();
         while let Some((bucket, count)) = self.buckets.front().copied() {
-            // All its ids are older than the first of the next one.
+            // All IDs of a bucket are older than the start of the next.
             let is_old = self
                 .buckets
                 .get(1)

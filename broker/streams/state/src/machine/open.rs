@@ -1,4 +1,4 @@
-//! From rows to the state, and back.
+//! Loads the state from its rows, and checkpoints it.
 
 use std::ops::ControlFlow;
 
@@ -16,7 +16,7 @@ use crate::keys::passage::PassageRow;
 use crate::keys::stream::{StateRow, StreamRow};
 use crate::keys::{self, InvalidRow, Kind, consumer, group, of_kind, passage, stream};
 
-/// Subjects in RAM at most, when nothing of them has changed.
+/// Number of cached subjects above which the clean ones are evicted.
 const MAX_HELD: usize = 100_000;
 
 impl View {
@@ -58,10 +58,10 @@ impl View {
         })
     }
 
-    /// Puts all that changed into the batch.
+    /// Adds all changes to a checkpoint batch.
     ///
     /// # Errors
-    /// What is here is half of an entry, or a row can not be read: the rows stay as they were.
+    /// Fails if an entry was only partly applied, or a row cannot be read. The stored rows are then unchanged.
     pub(super) fn checkpoint(&mut self, batch: &mut Batch) -> Result<(), StorageError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
@@ -70,7 +70,7 @@ impl View {
             self.broken = Some(error.clone());
             return Err(error);
         }
-        // First the rows, whose deleted ranges must not take in what the streams put.
+        // Add the buffered rows first, so that their range deletions do not erase what the streams write.
         self.cx.rows.checkpoint(batch);
         let group = self.cx.rows.group();
         for stream in self.streams.values() {
@@ -80,7 +80,7 @@ impl View {
         Ok(())
     }
 
-    /// The store has what the last checkpoint put into its batch.
+    /// Marks the state as clean after the last checkpoint's batch was written.
     pub(super) fn written(&mut self) {
         if self.broken.is_some() {
             return;
@@ -93,12 +93,12 @@ impl View {
         self.sweep();
     }
 
-    /// About how many bytes a checkpoint would write.
+    /// Estimated size of the next checkpoint.
     pub(super) fn changed_bytes(&self) -> usize {
         self.cx.rows.changed_bytes() + self.cx.changed_bytes + self.cx.live.changed_bytes()
     }
 
-    /// Forgets subjects that did not change, if there are many.
+    /// Evicts clean subjects and deletion bitmaps from caches that are over their limits.
     pub(super) fn sweep(&mut self) {
         self.commands_since_sweep = 0;
         for stream in self.streams.values_mut() {
@@ -112,7 +112,7 @@ impl View {
         }
     }
 
-    /// Deletes the rows of a stream that is gone.
+    /// Deletes all rows of a deleted stream.
     pub(super) fn delete_rows(&mut self, id: StreamId) {
         let number = self.cx.rows.group();
         for kind in keys::OF_STREAMS {

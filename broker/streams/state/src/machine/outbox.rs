@@ -26,10 +26,10 @@ const MAX_BYTES: u64 = 32 << 20;
 /// must fit, with the headers that republishing adds.
 const MAX_CYCLE_BYTES: u64 = 8 * MAX_BYTES;
 
-/// What a row costs in memory besides its value.
+/// Memory overhead of a row beyond its value.
 const ROW_OVERHEAD_BYTES: u64 = 64;
 
-/// The size of one read by the leader.
+/// Maximum bytes of outbox rows that the leader reads at once.
 const READ_BYTES: u64 = 512 << 10;
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
@@ -71,8 +71,8 @@ fn read(
 }
 
 impl StreamState {
-    /// Backpressure from a destination that is full or unavailable. It spares subjects that are not republished, or two streams
-    /// that republish into each other would deadlock.
+    /// Refuses a message while the outbox is full, as backpressure from a full or unavailable destination. Subjects that are not
+    /// republished are exempt, or two streams that republish into each other would deadlock.
     #[inline]
     pub(super) fn check_outbox(
         &self,
@@ -93,7 +93,7 @@ impl StreamState {
         Ok(is_full.then_some(refusal))
     }
 
-    /// Call it just before the record is stored from `seq` on, and before its rollup.
+    /// Copies a matching record to the outbox. Must be called just before the record is stored at `seq`, and before its rollup.
     #[inline]
     pub(super) fn enqueue_republish(
         &mut self,
@@ -126,7 +126,7 @@ impl StreamState {
         )
     }
 
-    /// Takes in a row from a move or an archive.
+    /// Adds an outbox row from a move or an archive.
     pub(super) fn take_outbox(
         &self,
         cx: &mut Context,

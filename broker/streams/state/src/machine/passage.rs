@@ -1,4 +1,4 @@
-//! Streams on their way between groups: which commands a stream takes where it is.
+//! Applies the steps of stream moves, and decides which commands a stream accepts in each move state.
 
 use mainstem_storage::StorageError;
 
@@ -15,7 +15,7 @@ const DONE: Outcome = Outcome::Done { removed: 0 };
 const REFUSED: Outcome = Outcome::Refused(Error::Moving);
 
 impl View {
-    /// A stream that is here, and what it shares with the others; or why a command for it has no effect.
+    /// Returns a stream that this group serves, with the shared context; otherwise the refusal for its commands.
     pub(super) fn here(&mut self, id: StreamId) -> Result<(&mut StreamState, &mut Context), Outcome> {
         match self.parts(id) {
             Some((stream, cx)) if stream.is_here() => Ok((stream, cx)),
@@ -24,7 +24,7 @@ impl View {
         }
     }
 
-    /// A stream that comes by this move.
+    /// Returns a stream that is being received in this move.
     fn arriving(&mut self, id: StreamId, number: u64) -> Option<(&mut StreamState, &mut Context)> {
         self.parts(id)
             .filter(|(stream, _)| stream.passage == Passage::Arriving(number))
@@ -52,7 +52,7 @@ impl View {
             } => self.arrive((id, number), &account, created_ns, first_seq, config),
             Step::Restored { mut summary, config } => {
                 summary.bytes = self.stream(id).map_or(0, |stream| stream.bytes);
-                // The cutover is refused unless this succeeded, now or before.
+                // The outcome can be ignored: the cutover is refused unless this verification succeeded, now or earlier.
                 self.settle(id, number, &summary, config)?;
                 Ok(self.cut_over(id, number))
             }
@@ -101,7 +101,7 @@ impl View {
         }
     }
 
-    /// The stream is about to come. Returns how far it has come already.
+    /// Creates the target's copy of a stream, or resumes it. The outcome has the last sequence received so far.
     fn arrive(
         &mut self,
         (id, number): (StreamId, u64),
@@ -128,7 +128,7 @@ impl View {
         Ok(Outcome::Stored { seq })
     }
 
-    /// Changes the passage of a stream; done, if it changed already.
+    /// Changes a stream's move state from `from` to `to`. Succeeds if it is already `to`.
     fn turn(&mut self, id: StreamId, from: Passage, to: Passage) -> Outcome {
         let Some((stream, cx)) = self.parts(id) else {
             return Outcome::Refused(Error::StreamNotFound);
@@ -155,14 +155,14 @@ impl View {
         }
         stream.came_by = number;
         stream.set_passage(cx, Passage::Here);
-        // Time never goes back within a stream, whichever group's clock it was.
+        // Keep time monotonic within the stream, even if the source group's clock was ahead.
         self.last_ns = self
             .last_ns
             .max(self.streams.get(&id).map_or(0, |stream| stream.last_ns));
         DONE
     }
 
-    /// Drops what there is of a stream, if it is of that move.
+    /// Deletes the group's copy of a stream if it belongs to this move.
     fn forget(&mut self, id: StreamId, number: u64) -> Result<Outcome, StorageError> {
         match self.stream(id).map(StreamState::move_number) {
             None => Ok(DONE),
@@ -173,7 +173,7 @@ impl View {
 }
 
 impl StreamState {
-    /// The move that this copy of the stream belongs to; 0: it was created here.
+    /// ID of the move that this copy of the stream belongs to; 0 if it was created here.
     pub fn move_number(&self) -> u64 {
         match self.passage {
             Passage::Here => self.came_by,
@@ -182,7 +182,7 @@ impl StreamState {
     }
 }
 
-/// The move that a passage is part of; 0: none.
+/// ID of the move that a state belongs to; 0 for none.
 pub(crate) fn number_of(passage: Passage) -> u64 {
     match passage {
         Passage::Here => 0,

@@ -1,4 +1,4 @@
-//! The sequences of one subject: some in its row, older ones in blocks.
+//! Operations on a subject's posting list. Its newest runs are in the subject's row, and older ones in blocks.
 
 use std::ops::ControlFlow;
 
@@ -35,7 +35,7 @@ fn is_before_tail(row: &SubjectRow, seq: u64) -> bool {
     row.blocks > 0 && row.tail.first().is_none_or(|tail| seq < tail.first)
 }
 
-/// The first sequence at or after `from`; `prefix` is that of the subject's blocks.
+/// The subject's first sequence at or after `from`. `prefix` is the key prefix of its blocks.
 pub(super) fn next_posting(
     rows: &Rows,
     prefix: &[u8],
@@ -61,7 +61,7 @@ pub(super) fn next_posting(
     Ok(next_in(&row.tail, from))
 }
 
-/// Shows the sequences from `from` on, until told to stop.
+/// Visits the subject's sequences from `from` on, until `visit` breaks.
 pub(crate) fn scan_postings(
     rows: &Rows,
     prefix: &[u8],
@@ -97,7 +97,7 @@ pub(crate) fn scan_postings(
     Ok(())
 }
 
-/// How many messages the subject has at or after `from`, exactly.
+/// The exact number of the subject's messages at or after `from`.
 pub(crate) fn count_postings(
     rows: &Rows,
     prefix: &[u8],
@@ -139,7 +139,7 @@ pub(crate) fn last_posting_to(
         return Ok(Some(seq));
     }
     let mut key = at(prefix, to);
-    // A block that lost its first messages begins behind its key: then it is the one before.
+    // A block whose first messages were removed starts above its key, so the result may be in the previous block.
     for _ in 0..2 {
         let Some((found, value)) = rows.last_to(&key, prefix)? else {
             break;
@@ -165,7 +165,7 @@ pub(super) fn last_posting(
     Ok(block(rows, &value)?.last().map(|posting| posting.end() - 1))
 }
 
-/// Takes a sequence out of a list.
+/// Removes a sequence from a posting list, splitting its run if needed.
 fn take_out(postings: &mut Vec<Posting>, seq: u64) {
     let at = postings.partition_point(|posting| posting.end() <= seq);
     let Some(posting) = postings.get_mut(at).filter(|posting| posting.first <= seq) else {
@@ -220,7 +220,7 @@ pub(super) fn remove_posting(
     Ok(())
 }
 
-/// What the blocks of a subject begin with.
+/// Key prefix of a subject's blocks.
 pub(crate) fn blocks_of(rows: &Rows, stream: StreamId, subject: &[u8]) -> Vec<u8> {
     keys::posting::of_subject(rows.group(), stream, subject)
 }

@@ -1,4 +1,4 @@
-//! Storing messages.
+//! Applies publishes: checks their conditions and limits, and indexes their messages.
 
 use bytes::Bytes;
 use mainstem_record::Record;
@@ -16,15 +16,15 @@ use crate::keys::msg_id::Seen;
 use crate::keys::run::Run;
 use crate::matching::{Filters, is_literal};
 
-/// Largest block of headers, in bytes.
+/// Maximum size of a header block.
 const MAX_HEADER_BYTES: usize = u16::MAX as usize;
 
-/// About what a new run costs at a checkpoint.
+/// Estimated checkpoint size of a new run.
 const RUN_BYTES: usize = 12;
-/// The same for a stream's state.
+/// Estimated checkpoint size of a stream's state row.
 const STATE_BYTES: usize = 128;
 
-/// Where a message stands in the log, and since when.
+/// The log position and timestamp of the command being applied.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub(super) index: u64,
@@ -32,13 +32,13 @@ pub(super) struct Place {
     pub(super) timestamp_ns: u64,
 }
 
-/// What is to be known of a record.
+/// The parts of a record that apply needs.
 pub(super) struct Message<'a> {
     pub(super) subject: &'a [u8],
     pub(super) headers: &'a [u8],
     pub(super) properties: &'a [u8],
     body_len: usize,
-    /// Sequences that it takes.
+    /// Number of sequences that the record takes.
     pub(super) count: u32,
     whole: bool,
 }
@@ -66,7 +66,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// What is accounted for it, in all: as nats-server counts.
+    /// The record's total accounted size, computed as in nats-server.
     pub(super) fn size(&self, storage: Storage) -> u64 {
         let bytes = (self.subject.len() + self.headers.len() + self.body_len) as u64;
         match storage {
@@ -112,7 +112,7 @@ impl StreamState {
         self.commit(cx, place, publish, &message)
     }
 
-    /// The outcome of a message that is not to be stored, even if there is room. It leaves the stream unchanged.
+    /// Checks everything except capacity. Returns the outcome if the message must not be stored. Leaves the stream unchanged.
     #[inline]
     pub(super) fn admit(
         &mut self,
@@ -159,7 +159,7 @@ impl StreamState {
         self.config.retention != Retention::Interest || self.interest.is_any(subject, |_| true)
     }
 
-    /// Stores an admitted message. It never refuses: an atomic batch may be half stored.
+    /// Stores an admitted message. It never refuses, because an atomic batch may already be partly stored.
     #[inline]
     pub(super) fn commit(
         &mut self,
@@ -178,7 +178,7 @@ impl StreamState {
         self.enqueue_republish(cx, self.last_seq + 1, place.timestamp_ns, &publish.record)?;
         let is_only = || self.sole_subject.as_deref() == Some(message.subject);
         if conditions.rollup == Rollup::All || (conditions.rollup == Rollup::Subject && is_only()) {
-            // All of it at once: one by one, behind the new message, it would keep the whole group waiting.
+            // Remove all older messages in one step first: removing them individually after the store would stall the group.
             self.remove_all(cx, self.last_seq)?;
         }
         let seq = self.store(cx, place, message)?;
@@ -187,7 +187,7 @@ impl StreamState {
         Ok(Outcome::Stored { seq })
     }
 
-    /// What a publish asks for, in the order that nats-server checks it.
+    /// Checks a publish's conditions, in the same order as nats-server.
     fn check(
         &mut self,
         cx: &mut Context,
@@ -203,7 +203,7 @@ impl StreamState {
             return refused(Error::StreamMismatch);
         }
         match conditions.expected_last_subject_seq {
-            // It holds the basis of the total.
+            // In a counter stream, this field holds the basis of the total instead.
             _ if self.config.allow_msg_counter => {}
             Some(expected) => {
                 let subject = conditions.expected_subject.unwrap_or(message.subject);
@@ -251,7 +251,7 @@ impl StreamState {
         Ok(None)
     }
 
-    /// The last sequence of a subject, or of all that match a filter; 0: none.
+    /// The last sequence that matches a subject or filter; 0 if there is none.
     fn last_of(&mut self, cx: &mut Context, subject: &[u8]) -> Result<u64, StorageError> {
         if is_literal(subject) {
             let summary = self.subjects.summary(&cx.rows, self.id, subject)?;
@@ -275,7 +275,7 @@ impl StreamState {
             .then_some(Error::HeaderTooLarge)
     }
 
-    /// Whether a message fits where limits refuse new ones.
+    /// Checks whether a message fits within the limits of a `Discard::New` stream.
     pub(super) fn check_room(
         &mut self,
         cx: &mut Context,
@@ -288,7 +288,7 @@ impl StreamState {
             u64::MAX => None,
             _ => self.subjects.summary(&cx.rows, self.id, message.subject)?,
         };
-        // A subject at its limit gives its oldest message for the new one.
+        // A subject at its limit drops its oldest message for the new one.
         let replaced = summary.filter(|(count, ..)| *count >= max_of_subject);
         if replaced.is_some() && self.config.discard_new_per_subject && conditions.rollup == Rollup::None {
             return Ok(Some(StoreRefusal::MaxMsgsPerSubject));
@@ -312,7 +312,7 @@ impl StreamState {
         self.check_ready(&cx.rows, size, place.timestamp_ns)
     }
 
-    /// Appends, and removes what is too much then. Returns its last sequence.
+    /// Appends a message and enforces the stream's limits. Returns the message's last sequence.
     pub(super) fn store(
         &mut self,
         cx: &mut Context,
@@ -322,7 +322,7 @@ impl StreamState {
         let was_within = self.is_within_limits();
         let pushed = self.append(cx, place, message)?;
         if pushed.count > limit(self.config.max_msgs_per_subject) {
-            // Mostly it is the only message before that has to go, and where it is needs no look.
+            // Fast path: usually the subject's only previous message is replaced, and its position is already known.
             let mut count = pushed.count;
             if let Some(replaced) = pushed.replaced {
                 self.remove_known(cx, &replaced, message.subject)?;
@@ -333,12 +333,12 @@ impl StreamState {
             }
         }
         let seq = self.last_seq;
-        // What it takes for this message goes at once. What was too much before goes by steps.
+        // Remove the excess that this message caused completely. An excess that existed before is removed in bounded steps.
         while !self.enforce_limits(cx)?.is_all && was_within {}
         Ok(seq)
     }
 
-    /// Puts a message behind the last one.
+    /// Appends a message to the stream's indexes.
     pub(super) fn append(
         &mut self,
         cx: &mut Context,
@@ -411,7 +411,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Nobody wants the message: only its sequence is used.
+    /// Consumes the sequences of a message that no consumer of an interest stream wants, without storing it.
     fn pass_over(
         &mut self,
         cx: &mut Context,
@@ -432,8 +432,8 @@ impl StreamState {
     }
 
     pub(super) fn note_id(&mut self, cx: &mut Context, place: Place, conditions: &Conditions<'_>, seq: u64) {
-        // Mostly both are empty. They are not compared then: `memcmp` of nothing at a dangling pointer is a fault that the
-        // processor suppresses, which takes 150 ns.
+        // Usually both IDs are empty. Avoid comparing them then: a zero-length `memcmp` at a dangling pointer causes a
+        // suppressed CPU fault, which takes 150 ns.
         if conditions.msg_id.is_empty() {
             if !self.last_msg_id.is_empty() {
                 self.last_msg_id = Box::default();
@@ -465,7 +465,7 @@ impl StreamState {
             Rollup::Subject => Filters::new([subject]),
             Rollup::All => Filters::all(),
         };
-        // It takes effect with the message, however much that is.
+        // A rollup takes effect together with its message, however many messages it removes.
         while !self.purge(cx, &filters, 0, keep)?.is_all {}
         self.skip_removed(cx)
     }

@@ -1,4 +1,4 @@
-//! Records as they stand in the log: one message each, or many that are kept whole.
+//! Looks up whole log records, each of which holds one message or a batch.
 
 use std::ops::ControlFlow;
 
@@ -8,23 +8,23 @@ use super::Position;
 use super::view::View;
 use crate::command::StreamId;
 
-/// A record of which something is left.
+/// A record that still has at least one live message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Where the first message stands that is asked for.
+    /// Position of the first requested message in the record.
     pub position: Position,
-    /// Sequences that the record takes.
+    /// First sequence that the record covers.
     pub first_seq: u64,
     pub last_seq: u64,
-    /// One record holds them all.
+    /// Whether the record is a batch.
     pub is_whole: bool,
-    /// Those of them whose messages were removed.
+    /// The record's sequences whose messages were removed.
     pub gone: Vec<u64>,
 }
 
 impl View {
-    /// Records from the one on that holds `from`, or the first behind it: as many as `most`, and up to the one that makes it
-    /// `bytes`.
+    /// Returns records starting with the one that contains or follows `from`. Stops after `max_records`, or after the record
+    /// that reaches `bytes`.
     pub fn records(
         &mut self,
         id: StreamId,

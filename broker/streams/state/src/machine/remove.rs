@@ -1,4 +1,4 @@
-//! Removing messages: by limits, purges, acknowledgements and requests.
+//! Removes messages for limits, purges, acknowledgements and delete requests.
 
 use std::collections::BinaryHeap;
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use crate::config::{Discard, SOFT_LIMIT_KEY};
 use crate::keys::run::Run;
 use crate::matching::Filters;
 
-/// Messages that one command removes at most where each has to be looked at: nobody else has a turn meanwhile.
+/// Maximum messages that one command removes individually, since it blocks the group meanwhile.
 pub(super) const STEP: u64 = if cfg!(test) { 3 } else { 2048 };
 /// How far a stream may exceed a soft `max_bytes`: the size of one of Kafka's segments.
 const SOFT_LIMIT_SLACK: u64 = 1 << 30;
@@ -24,11 +24,11 @@ const SOFT_LIMIT_SLACK: u64 = 1 << 30;
 /// A message's sequence and subject.
 type Found = (u64, Rc<[u8]>);
 
-/// What a command removed.
+/// The result of one bounded removal step.
 #[derive(Clone, Copy)]
 pub(super) struct Removal {
     pub(super) removed: u64,
-    /// There is nothing more to be removed.
+    /// Whether nothing remains to be removed.
     pub(super) is_all: bool,
 }
 
@@ -43,7 +43,7 @@ impl Removal {
 }
 
 impl StreamState {
-    /// Removes one message. False: there is none.
+    /// Removes one message. Returns `false` if it does not exist.
     pub(super) fn remove(&mut self, cx: &mut Context, seq: u64) -> Result<bool, StorageError> {
         let Some(position) = self.position(&cx.rows, seq)? else {
             return Ok(false);
@@ -53,7 +53,7 @@ impl StreamState {
         Ok(true)
     }
 
-    /// The subject of a message, from what is known or from the log.
+    /// The subject of a message. Reads the log unless the stream has only one subject.
     pub(super) fn subject_at(&self, cx: &mut Context, position: &Position) -> Result<Bytes, StorageError> {
         match &self.sole_subject {
             Some(subject) => Ok(subject.clone()),
@@ -61,7 +61,7 @@ impl StreamState {
         }
     }
 
-    /// Removes a message that is there, and of which is known where.
+    /// Removes an existing message whose position and subject are known.
     pub(super) fn remove_known(
         &mut self,
         cx: &mut Context,
@@ -105,7 +105,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Marks a message as removed that is not the first.
+    /// Marks an interior message as deleted, and drops its block of runs if that has no live messages left.
     pub(super) fn remove_inside(&mut self, cx: &mut Context, seq: u64) -> Result<(), StorageError> {
         let set = self.deleted.set(&cx.rows, self.id, seq)?;
         cx.changed_bytes += set.changed_bytes;
@@ -120,7 +120,7 @@ impl StreamState {
             })
     }
 
-    /// The message behind the first, which is gone already.
+    /// The next live sequence after the first message, which has just been removed.
     fn next_live_after_first(&mut self, cx: &Context) -> Result<u64, StorageError> {
         let seq = self.first_seq + 1;
         let span = self.last_seq + 1 - seq;
@@ -130,7 +130,7 @@ impl StreamState {
         }
     }
 
-    /// Nothing is left, and the next sequence is the one behind `last_seq`.
+    /// Resets the stream to empty, with `last_seq` as its last sequence.
     pub(super) fn begin_after(&mut self, cx: &mut Context, last_seq: u64) {
         self.first_seq = last_seq + 1;
         self.last_seq = last_seq;
@@ -144,7 +144,7 @@ impl StreamState {
         self.subjects.clear(&mut cx.rows, self.id);
     }
 
-    /// Removes all messages, without asking for their subjects.
+    /// Removes all messages, without looking up their subjects.
     pub(super) fn remove_all(&mut self, cx: &mut Context, last_seq: u64) -> Result<u64, StorageError> {
         let removed = self.msgs;
         self.clear_deadlines(&mut cx.rows);
@@ -155,7 +155,7 @@ impl StreamState {
         Ok(removed)
     }
 
-    /// Shows every run, and how many bytes of its messages are there.
+    /// Visits each run with the bytes of its live messages.
     pub(super) fn each_run(
         &mut self,
         cx: &mut Context,
@@ -195,18 +195,18 @@ impl StreamState {
         limit(config.max_bytes) + if is_soft { SOFT_LIMIT_SLACK } else { 0 }
     }
 
-    /// It has not more than it may.
+    /// Whether `Discard::Old` requires no removal.
     pub(super) fn is_within_limits(&self) -> bool {
         let (max_msgs, max_bytes) = (limit(self.config.max_msgs), self.byte_limit());
         self.config.discard != Discard::Old || (self.msgs <= max_msgs && self.bytes <= max_bytes)
     }
 
-    /// Brings the stream within its limits, a step at most.
+    /// Removes the oldest messages while the stream exceeds its limits, up to the per-command limit.
     pub(super) fn enforce_limits(&mut self, cx: &mut Context) -> Result<Removal, StorageError> {
         self.remove_while(cx, |stream, _| Ok(!stream.is_within_limits()))
     }
 
-    /// Removes the first messages for as long as `is_wanted`, a step at most.
+    /// Removes the first message while `should_remove` holds, up to the per-command limit.
     fn remove_while(
         &mut self,
         cx: &mut Context,
@@ -229,7 +229,7 @@ impl StreamState {
         })
     }
 
-    /// Brings a subject within the limit of messages for each.
+    /// Enforces `max_msgs_per_subject` for one subject.
     pub(super) fn enforce_subject_limit(
         &mut self,
         cx: &mut Context,
@@ -262,7 +262,7 @@ impl StreamState {
         }
     }
 
-    /// Brings every subject within the limit of messages for each.
+    /// Enforces `max_msgs_per_subject` for all subjects.
     pub(super) fn enforce_subject_limits(&mut self, cx: &mut Context) -> Result<(), StorageError> {
         let max = limit(self.config.max_msgs_per_subject);
         let mut over = Vec::new();
@@ -280,7 +280,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Removes messages that are older than `before_ns`, a step at most.
+    /// Removes messages older than `before_ns`, up to the per-command limit.
     pub(super) fn expire(&mut self, cx: &mut Context, before_ns: u64) -> Result<Removal, StorageError> {
         let removal = self.remove_while(cx, |stream, cx| {
             match stream.position(&cx.rows, stream.first_seq)? {
@@ -292,8 +292,8 @@ impl StreamState {
         Ok(removal)
     }
 
-    /// Removes messages below `below_seq` (0: all) that match, but for the newest `keep`: all of them at once where
-    /// nothing is left, else a step at most.
+    /// Removes matching messages below `below_seq` (0: all), except the newest `keep`. A purge of the whole stream completes at
+    /// once; any other stops at the per-command limit.
     pub(super) fn purge(
         &mut self,
         cx: &mut Context,
@@ -335,7 +335,7 @@ impl StreamState {
     ) -> Result<Removal, StorageError> {
         let end = if below_seq == 0 { u64::MAX } else { below_seq };
         let step = match keep {
-            // Between two steps others see what is left: it has to be the same on every replica, and when applied again.
+            // The state between two steps is visible, so the selection must be the same on every replica and on replay.
             0 => self.some_matching(cx, filters, end)?,
             _ => {
                 let mut matching = 0;
@@ -357,7 +357,7 @@ impl StreamState {
         })
     }
 
-    /// Messages that match, below `end`: one more than a step, if there are so many.
+    /// Selects matching messages below `end` in subject order: up to one more than the per-command limit.
     fn some_matching(&self, cx: &Context, filters: &Filters, end: u64) -> Result<Vec<Found>, StorageError> {
         let mut found = Vec::new();
         self.subjects
@@ -380,7 +380,7 @@ impl StreamState {
         Ok(found)
     }
 
-    /// The oldest messages that match, below `end`, in order.
+    /// The oldest `limit` matching messages below `end`, in order.
     fn oldest_matching(
         &self,
         cx: &Context,
@@ -409,7 +409,7 @@ impl StreamState {
     }
 }
 
-/// A limit of a configuration: -1 and 0 are none.
+/// Converts a configured limit, mapping -1 and 0 to unlimited.
 pub(super) fn limit(value: i64) -> u64 {
     u64::try_from(value)
         .ok()

@@ -1,4 +1,4 @@
-//! Rows that are written back: changes stay here until a checkpoint, and are seen as if they were written.
+//! A write-back buffer over a group's rows. Changes stay in memory until a checkpoint, and reads see them.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow, Range};
@@ -11,19 +11,19 @@ use mainstem_storage::{Batch, StateStore, StorageError};
 use super::glance::{Missed, Patience};
 use crate::keys::{self, InvalidRow};
 
-/// What a row costs besides its bytes, about.
+/// Estimated overhead per changed row.
 const OVERHEAD: usize = 16;
 
-/// A row, whoever holds it.
+/// A row's key and value.
 pub(crate) type Row = (Vec<u8>, Bytes);
 
-/// The rows of a group.
+/// A group's rows: the store, overlaid with unwritten changes.
 pub(crate) struct Rows {
     group: u32,
     store: Arc<dyn StateStore>,
-    /// Changes; `None`: deleted.
+    /// Unwritten changes; `None` is a deletion.
     changed: BTreeMap<Vec<u8>, Option<Bytes>>,
-    /// Ranges of keys whose rows in the store are deleted, from where they begin to where they end. None overlaps.
+    /// Unwritten range deletions, from start key to end key. They do not overlap.
     cut: BTreeMap<Vec<u8>, Vec<u8>>,
     changed_bytes: usize,
     pub(super) patience: Patience,
@@ -45,12 +45,12 @@ impl Rows {
         self.group
     }
 
-    /// About how many bytes [`checkpoint`](Rows::checkpoint) writes.
+    /// Estimated bytes that [`checkpoint`](Rows::checkpoint) would write.
     pub(crate) fn changed_bytes(&self) -> usize {
         self.changed_bytes
     }
 
-    /// What to say of a row that can not be read.
+    /// The error for a row that cannot be decoded.
     pub(crate) fn damaged(&self, what: &str, error: InvalidRow) -> StorageError {
         StorageError::Damaged {
             file: PathBuf::from(format!("the state of group {}", self.group)),
@@ -75,7 +75,7 @@ impl Rows {
         }
     }
 
-    /// What the store has.
+    /// Iterates over the stored rows, ignoring unwritten changes.
     fn stored(&self, keys: Range<&[u8]>) -> Box<dyn mainstem_storage::Rows + '_> {
         match self.patience.is_short() {
             false => self.store.rows(keys),
@@ -110,7 +110,7 @@ impl Rows {
         if self.is_cut(prefix) {
             return;
         }
-        // Ranges of prefixes are apart, or one is in the other.
+        // Prefix ranges are either disjoint or nested.
         let range = (Bound::Included(prefix), Bound::Excluded(end.as_slice()));
         let inside: Vec<_> = self
             .cut
@@ -177,7 +177,7 @@ impl Rows {
         Ok(held)
     }
 
-    /// Shows the rows from `from` to before `to`, in the order of their keys.
+    /// Visits the rows in `from..to`, in key order.
     pub(crate) fn scan(
         &self,
         from: &[u8],
@@ -236,7 +236,7 @@ impl Rows {
         }
     }
 
-    /// Shows all rows whose keys begin with `prefix`.
+    /// Visits all rows whose keys begin with `prefix`.
     pub(crate) fn scan_prefix(
         &self,
         prefix: &[u8],
@@ -245,7 +245,7 @@ impl Rows {
         self.scan(prefix, &keys::behind(prefix), show)
     }
 
-    /// The same, from `from` on.
+    /// Like [`scan_prefix`](Rows::scan_prefix), starting at `from`.
     pub(crate) fn scan_prefix_from(
         &self,
         from: &[u8],
@@ -255,7 +255,7 @@ impl Rows {
         self.scan(from, &keys::behind(prefix), show)
     }
 
-    /// Puts all changes into the batch. They stay here until [`written`](Rows::written).
+    /// Adds all changes to a checkpoint batch. They stay buffered until [`written`](Rows::written).
     pub(crate) fn checkpoint(&self, batch: &mut Batch) {
         for (from, to) in &self.cut {
             batch.delete_range(from.clone(), to.clone());
@@ -268,7 +268,7 @@ impl Rows {
         }
     }
 
-    /// The store has all changes.
+    /// Clears the buffer after the checkpoint was written.
     pub(crate) fn written(&mut self) {
         self.changed.clear();
         self.cut.clear();

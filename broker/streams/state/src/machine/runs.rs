@@ -1,4 +1,4 @@
-//! From sequences to places in the log.
+//! The index from a stream's sequences to log positions.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use crate::command::StreamId;
 use crate::keys::run::{self, Run};
 use crate::keys::{Kind, of_stream};
 
-/// Blocks that a stream remembers decoded.
+/// Maximum decoded blocks cached per stream.
 const REMEMBERED: usize = 4;
 
 type Block = Arc<Vec<Run>>;
 
-/// A stream's runs: the newest here, the others in rows.
+/// A stream's runs: the newest in memory, and older ones in block rows.
 #[derive(Debug, Default)]
 pub(crate) struct Runs {
     pub(super) tail: Vec<Run>,
-    /// Blocks that were used last, the latest at the end.
+    /// Recently used blocks, most recent last.
     remembered: Vec<Block>,
-    /// The block that holds the stream's first message, if it is in one.
+    /// The block with the stream's first message, if loaded.
     head: Option<Block>,
-    /// There is no block, and none has to be looked for.
+    /// Whether the stream is known to have no blocks, which saves a lookup.
     no_blocks: bool,
 }
 
@@ -65,7 +65,7 @@ impl Runs {
         }
     }
 
-    /// Appends; its sequences are above all others.
+    /// Appends a run, whose sequences must be above all others.
     pub(crate) fn push(&mut self, rows: &mut Rows, stream: StreamId, run: Run) {
         if self.tail.last_mut().is_some_and(|last| last.merge(&run)) {
             return;
@@ -79,12 +79,12 @@ impl Runs {
         self.tail.push(run);
     }
 
-    /// The next run that begins makes a block of the tail.
+    /// Whether the next new run will flush the tail into a block.
     pub(crate) fn is_tail_full(&self) -> bool {
         self.tail.len() >= run::RUNS
     }
 
-    /// Drops runs of the tail of which nothing is left.
+    /// Drops the tail's runs that have no live messages.
     pub(crate) fn retain_tail(
         &mut self,
         mut is_live: impl FnMut(&Run) -> Result<bool, StorageError>,
@@ -99,7 +99,7 @@ impl Runs {
         Ok(())
     }
 
-    /// Where a sequence is; `None`: in no run. It may have been removed.
+    /// The position of a sequence, or `None` if no run contains it. Does not check whether the message was removed.
     pub(crate) fn position(
         &mut self,
         rows: &Rows,
@@ -113,7 +113,7 @@ impl Runs {
         Ok(block.and_then(|block| find(&block, seq).map(|run| Position::of(run, seq))))
     }
 
-    /// The run that holds `seq`, or the first one behind it. Its messages may have been removed.
+    /// The run that contains `seq`, or else the next one. Its messages may have been removed.
     pub(crate) fn run_from(
         &mut self,
         rows: &Rows,
@@ -134,7 +134,7 @@ impl Runs {
         Ok(self.tail.iter().find(|run| run.last_seq() >= seq).copied())
     }
 
-    /// Shows the runs from the one that holds `seq` on. Their messages may have been removed.
+    /// Visits the runs starting with the one that contains `seq`. Their messages may have been removed.
     pub(crate) fn each(
         &self,
         rows: &Rows,
@@ -157,7 +157,7 @@ impl Runs {
         show_all(&self.tail)
     }
 
-    /// `None`: not in the tail. `Some(None)`: in no run, but it would be in the tail.
+    /// `None` if `seq` precedes the tail. `Some(None)` if it is in the tail's range, but in no run.
     fn in_tail(&self, seq: u64) -> Option<Option<&Run>> {
         let first = self.tail.first()?;
         (seq >= first.first_seq).then(|| find(&self.tail, seq))
@@ -187,7 +187,7 @@ impl Runs {
         Ok(block)
     }
 
-    /// The stream begins with `first_seq` now instead of `before`: drops what is wholly before it.
+    /// Drops the runs that lie entirely before the stream's first sequence, which advanced from `before` to `first_seq`.
     pub(crate) fn trim(
         &mut self,
         rows: &mut Rows,
@@ -209,8 +209,8 @@ impl Runs {
                 }
                 None => {}
             }
-            // What is before the first message was dropped: looking there would be a walk over what the store has not
-            // forgotten yet.
+            // Seek from the old first message: all earlier blocks are deleted, and scanning there would only walk over
+            // tombstones.
             let prefix = of_stream(rows.group(), Kind::Runs, stream);
             let from = match dropped.take() {
                 Some(key) => key,
@@ -224,7 +224,7 @@ impl Runs {
                 }
             };
             if self.tail.first().is_some_and(|run| run.first_seq <= first_seq) {
-                // What is left of the blocks is before the tail, so no block is needed.
+                // All remaining blocks precede the tail, which has the first message, so none is needed.
                 self.drop_blocks(rows, &from, &prefix)?;
             } else {
                 self.head = decode(rows, rows.first_from(&from, &prefix)?)?;
@@ -248,7 +248,7 @@ impl Runs {
         Ok(())
     }
 
-    /// All messages of the stream are gone.
+    /// Drops all runs after the stream became empty.
     pub(crate) fn clear(&mut self, rows: &mut Rows, stream: StreamId) {
         *self = Self {
             no_blocks: true,
@@ -257,8 +257,7 @@ impl Runs {
         rows.delete_prefix(&of_stream(rows.group(), Kind::Runs, stream));
     }
 
-    /// Drops the block that holds `seq` if `is_dead` says of its first and last sequence that nothing between them is
-    /// left.
+    /// Drops the block that contains `seq` if `is_dead` confirms that its sequence range has no live messages.
     pub(crate) fn drop_if_dead(
         &mut self,
         rows: &mut Rows,

@@ -1,4 +1,4 @@
-//! A stream as the machine holds it.
+//! A stream's replicated state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::keys::passage::{self, Passage, PassageRow};
 use crate::keys::stream::{self, StateRow, StreamRow};
 use crate::matching::Filters;
 
-/// Filters that are known to match all of a stream.
+/// Maximum cached filter sets that are known to match the whole stream.
 const MAX_COVERING: usize = 8;
 
-/// About what a change of a stream's passage costs at a checkpoint.
+/// Estimated checkpoint size of a change in move state.
 const PASSAGE_BYTES: usize = 48;
 
-/// A stream: what it is, and what it holds.
+/// A stream's configuration, indexes and consumers.
 pub struct StreamState {
     pub id: StreamId,
     pub account: Arc<str>,
@@ -38,48 +38,48 @@ pub struct StreamState {
     /// Nanoseconds since the Unix epoch.
     pub created_ns: u64,
     pub msgs: u64,
-    /// As nats-server counts them: with a few for each message.
+    /// Accounted size as in nats-server, including an overhead per message.
     pub bytes: u64,
-    /// Of the first message; without messages, the next sequence.
+    /// Sequence of the first message, or the next sequence if the stream is empty.
     pub first_seq: u64,
     pub last_seq: u64,
-    /// When the last message came, whether it is there or not; 0: none came.
+    /// Timestamp of the last message stored, even if it was removed since; 0 if there was none.
     pub last_ns: u64,
     pub num_subjects: u64,
-    /// Each by itself: a node of the map has room for eleven, and a queue has one.
+    /// Boxed, because a B-tree node has space for eleven values, and a queue has only one consumer.
     pub(super) consumers: BTreeMap<ConsumerId, Box<ConsumerState>>,
     consumer_names: HashMap<Arc<str>, ConsumerId>,
-    /// How many of them hold messages for mirrors and sources.
+    /// Number of consumers that hold messages for mirrors and sources.
     pub holds: usize,
-    /// What its consumers want.
+    /// Index of the consumers' filters.
     pub(super) interest: Interest,
-    /// The subject of all messages, where that is known.
+    /// The subject of all messages, if they are known to share one.
     pub(super) sole_subject: Option<Bytes>,
     pub(super) last_msg_id: Box<[u8]>,
-    /// Filters that all of its messages match, as far as somebody looked.
+    /// Filter sets that were found to match all of the stream's messages.
     covering: Vec<Filters>,
     pub(super) runs: Runs,
     pub(super) subjects: Subjects,
     pub(super) deleted: Deleted,
     pub(super) msg_ids: MsgIds,
     pub(super) cursors: Option<Box<Cursors>>,
-    /// `None`: neither writers nor compaction have come to it.
+    /// `None` until writers or compaction use the stream.
     pub ledger: Option<Box<Ledger>>,
-    /// What changed since somebody asked.
+    /// Changes since the consumer engine last took them.
     pub(super) change: Change,
-    /// What of its bytes counts for its account, and the number of that.
+    /// The bytes currently charged to the account, and the index of its usage counter.
     counted: (u64, Option<usize>),
-    /// The last expiry did not remove all that it should.
+    /// Whether the last `Expire` left expired messages behind.
     pub expires_more: bool,
-    /// Where it is on its way between groups.
+    /// The state of this copy in a move between groups.
     pub passage: Passage,
-    /// The number of the move that brought it here; 0: it was created here.
+    /// ID of the move that brought the stream here; 0 if it was created here.
     pub came_by: u64,
-    /// Its passage is not in the rows.
+    /// Whether the move state needs a checkpoint.
     pub(super) passage_changed: bool,
-    /// Its configuration is not in the rows.
+    /// Whether the configuration needs a checkpoint.
     pub(super) config_changed: bool,
-    /// What it holds is not in the rows.
+    /// Whether the counters or indexes need a checkpoint.
     pub(super) state_changed: bool,
 }
 
@@ -141,23 +141,24 @@ impl StreamState {
         }
     }
 
-    /// All of its messages match, as is known without a look at them.
+    /// Whether all of the stream's messages are known to match, without a scan.
     pub(super) fn is_covered(&self, filters: &Filters) -> bool {
         filters.is_all() || self.covering.contains(filters)
     }
 
-    /// All of its messages match: a consumer of a whole stream often names the stream's subject.
+    /// Records that `filters` match all messages. This is common, since a consumer of a whole stream often names the stream's
+    /// subject.
     pub(super) fn note_covering(&mut self, filters: &Filters) {
         self.covering.truncate(MAX_COVERING - 1);
         self.covering.insert(0, filters.clone());
     }
 
-    /// It has a message of a subject of which it had none.
+    /// Drops the covering filters that do not match a new subject.
     pub(super) fn subject_came(&mut self, subject: &[u8]) {
         self.covering.retain(|filters| filters.matches(subject));
     }
 
-    /// Puts what changed into the batch. It counts as changed until it is [written](StreamState::written).
+    /// Adds the stream's changes to a checkpoint batch. They stay dirty until [`written`](StreamState::written).
     pub(super) fn save(&self, batch: &mut Batch, group: u32) {
         if self.config_changed {
             let row = StreamRow {
@@ -199,7 +200,7 @@ impl StreamState {
         }
     }
 
-    /// The store has what was put into the last batch.
+    /// Marks the stream as clean after the checkpoint was written.
     pub(super) fn written(&mut self) {
         if self.state_changed {
             self.subjects.written();
@@ -213,19 +214,19 @@ impl StreamState {
         self.state_changed = false;
     }
 
-    /// It is in this group, and takes what clients want.
+    /// Whether this group serves the stream: it is neither arriving nor frozen.
     #[inline]
     pub fn is_here(&self) -> bool {
         self.passage == Passage::Here
     }
 
-    /// All that it holds has arrived.
+    /// Whether this copy has all of the stream's data.
     #[inline]
     pub fn is_whole(&self) -> bool {
         !matches!(self.passage, Passage::Arriving(_))
     }
 
-    /// It is somewhere else on its way from now on.
+    /// Changes the move state, and updates the account's usage.
     pub(super) fn set_passage(&mut self, cx: &mut Context, passage: Passage) {
         self.passage = passage;
         self.passage_changed = true;
@@ -234,7 +235,7 @@ impl StreamState {
         self.note_change(cx, |change| change.configured = true);
     }
 
-    /// Sees to it that what it holds counts for its account, in one of the groups that have it while it moves.
+    /// Updates the account's usage with the stream's size. During a move, only a resident copy counts.
     pub(super) fn count_held(&mut self, cx: &mut Context) {
         let holds = if self.is_here() { self.bytes } else { 0 };
         let (counted, number) = &mut self.counted;
@@ -245,7 +246,7 @@ impl StreamState {
         }
     }
 
-    /// Notes that messages came or went. Where there are no consumers and messages stay, nobody asks.
+    /// Records that messages were stored or removed. The engine is notified only if the stream has consumers or expiry.
     pub(super) fn note_messages(&mut self, cx: &mut Context, note: impl FnOnce(&mut Change)) {
         self.count_held(cx);
         if !self.consumers.is_empty() || self.config.max_age_ns > 0 || self.config.is_timed() {
@@ -253,7 +254,7 @@ impl StreamState {
         }
     }
 
-    /// Notes a change, for those who ask for them.
+    /// Records a change for the consumer engine.
     pub(super) fn note_change(&mut self, cx: &mut Context, note: impl FnOnce(&mut Change)) {
         if self.change == Change::default() {
             cx.changed.push(self.id);
@@ -261,17 +262,17 @@ impl StreamState {
         note(&mut self.change);
     }
 
-    /// Sequences between the first and the last whose messages are gone.
+    /// Number of deleted sequences between the first and the last.
     pub fn num_deleted(&self) -> u64 {
         self.span() - self.msgs
     }
 
-    /// Sequences from the first to the last.
+    /// Number of sequences from the first to the last, inclusive.
     fn span(&self) -> u64 {
         (self.last_seq + 1).saturating_sub(self.first_seq)
     }
 
-    /// In the order of their ids.
+    /// The stream's consumers, ordered by ID.
     #[inline]
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &ConsumerState> + DoubleEndedIterator {
         self.consumers.values().map(Box::as_ref)
@@ -303,7 +304,7 @@ impl StreamState {
         Some(*consumer)
     }
 
-    /// The first message at or after `seq`; `None`: there is none.
+    /// The first live sequence at or after `seq`.
     pub(super) fn next_live(&self, rows: &Rows, seq: u64) -> Result<Option<u64>, StorageError> {
         let mut seq = seq.max(self.first_seq);
         if seq <= self.last_seq && self.msgs < self.span() {
@@ -316,7 +317,7 @@ impl StreamState {
         Ok(self.next_live(rows, seq)? == Some(seq))
     }
 
-    /// Where a message is; `None`: there is none with that sequence.
+    /// The position of a message; `None` if it does not exist.
     pub(super) fn position(&mut self, rows: &Rows, seq: u64) -> Result<Option<Position>, StorageError> {
         match self.is_live(rows, seq)? {
             true => self.runs.position(rows, self.id, seq),
@@ -324,7 +325,7 @@ impl StreamState {
         }
     }
 
-    /// Messages at or after `seq`, exactly.
+    /// The exact number of messages at or after `seq`.
     pub(super) fn count_from(&self, rows: &Rows, seq: u64) -> Result<u64, StorageError> {
         if seq <= self.first_seq {
             return Ok(self.msgs);

@@ -49,7 +49,7 @@ pub(super) struct SubjectMap<V> {
     index: OnceCell<BTreeSet<Box<[u8]>>>,
     /// Subjects that searches have skipped since the last [`Self::retain`].
     skipped: Cell<usize>,
-    /// Whether the index was used since then.
+    /// Whether the index was used since the last [`Self::retain`].
     is_used: Cell<bool>,
 }
 

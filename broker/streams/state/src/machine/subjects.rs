@@ -1,4 +1,4 @@
-//! The subjects of a stream: which sequences each has.
+//! A stream's subject index: the sequences of each subject.
 
 use std::ops::ControlFlow;
 
@@ -14,17 +14,17 @@ use crate::keys::subject::{self, SubjectRow};
 use crate::keys::{self, Kind, of_stream};
 use crate::matching::Filters;
 
-/// A subject in RAM.
+/// A cached subject row.
 #[derive(Debug)]
 struct Held {
     row: SubjectRow,
-    /// Not in the rows as it is here.
+    /// Whether the row needs a checkpoint.
     changed: bool,
-    /// All its messages are gone.
+    /// Whether all of the subject's messages were removed.
     gone: bool,
-    /// It was not known before the last checkpoint.
+    /// Whether the subject was created since the last checkpoint.
     is_new: bool,
-    /// Its oldest block, with its key, if it was needed: for few it is.
+    /// The subject's oldest posting block and its key. Boxed, since few subjects need it.
     oldest: Option<Box<(Vec<u8>, Vec<Posting>)>>,
 }
 
@@ -39,11 +39,11 @@ impl Held {
         }
     }
 
-    /// The first message is gone: finds the next one. Postings below it are ignored, and dropped with their block.
+    /// Advances `first` after the first message was removed. Postings below it are ignored, and dropped with their block.
     fn advance(&mut self, rows: &mut Rows, prefix: &[u8]) -> Result<(), StorageError> {
         let from = self.row.first + 1;
-        // The first message is in the oldest block. What is before it was dropped: looking there would be a walk over
-        // what the store has not forgotten yet.
+        // Seek directly to the oldest block, which has the first message. Earlier blocks are deleted, and scanning there would
+        // only walk over tombstones.
         let mut dropped: Option<Vec<u8>> = None;
         while self.row.blocks > 0 {
             if self.oldest.is_none() {
@@ -82,13 +82,13 @@ impl Held {
     }
 }
 
-/// Subjects of one stream: those that changed, and some that were used lately.
+/// A stream's subject index, with a cache of dirty and recently used rows.
 #[derive(Debug, Default)]
 pub(crate) struct Subjects {
     held: SubjectMap<Held>,
 }
 
-/// About what a subject costs at a checkpoint.
+/// Estimated checkpoint size of a subject's row.
 const ROW_BYTES: usize = 64;
 
 impl Subjects {
@@ -96,7 +96,7 @@ impl Subjects {
         self.held.len()
     }
 
-    /// Forgets what the rows have.
+    /// Evicts all clean subjects.
     pub(crate) fn forget(&mut self) {
         self.held.retain(|held| held.changed);
     }
@@ -107,10 +107,10 @@ impl Subjects {
         rows.delete_prefix(&of_stream(rows.group(), Kind::Posting, stream));
     }
 
-    /// Puts what changed into the batch.
+    /// Adds the dirty subjects to a checkpoint batch.
     pub(crate) fn save(&self, batch: &mut Batch, group: u32, stream: StreamId) {
         let mut changed: Vec<_> = self.held.iter().filter(|(_, held)| held.changed).collect();
-        // In the order of their keys the store takes them faster.
+        // The store writes faster in key order.
         changed.sort_unstable_by_key(|(subject, _)| *subject);
         for (subject, held) in changed {
             let key = subject::key(group, stream, subject);
@@ -121,8 +121,8 @@ impl Subjects {
         }
     }
 
-    /// The store has what was put into the last batch. New subjects are forgotten: many are never used again, and the others are
-    /// read once.
+    /// Marks all subjects as clean after a checkpoint. Evicts new ones: many are never used again, and the others cost only one
+    /// read.
     pub(crate) fn written(&mut self) {
         self.held.retain(|held| {
             held.changed = false;
@@ -130,13 +130,13 @@ impl Subjects {
         });
     }
 
-    /// Something of what [`push`](Subjects::push) needs, if it is in RAM.
+    /// Touches the cached data that [`push`](Subjects::push) needs, for CPU prefetching.
     pub(super) fn glance(&self, subject: &[u8]) -> Option<u64> {
         let row = &self.held.get(subject)?.row;
         Some(row.tail.last()?.len ^ row.count)
     }
 
-    /// The subject's row as it is now.
+    /// The subject's current row, from the cache or the store.
     pub(crate) fn get(
         &self,
         rows: &Rows,
@@ -149,7 +149,7 @@ impl Subjects {
         }
     }
 
-    /// How many messages, the first and the last: without a copy of the postings.
+    /// The subject's message count, first sequence and last position, without copying its postings.
     pub(crate) fn summary(
         &mut self,
         rows: &Rows,
@@ -200,7 +200,7 @@ impl Subjects {
         Ok(self.held.get_mut(subject))
     }
 
-    /// Adds the messages from `last.seq - more` to `last.seq`. Returns how many the subject has now.
+    /// Adds the sequences `last.seq - more..=last.seq` to a subject.
     pub(crate) fn push(
         &mut self,
         rows: &mut Rows,
@@ -264,7 +264,7 @@ impl Subjects {
         })
     }
 
-    /// Removes a message. Returns the last sequence that is left, if it is another one than before; 0: none is left.
+    /// Removes a message from a subject.
     pub(crate) fn remove(
         &mut self,
         rows: &mut Rows,
@@ -313,14 +313,14 @@ impl Subjects {
         })
     }
 
-    /// Notes where the last message is.
+    /// Sets the position of the subject's last message.
     pub(crate) fn set_last(&mut self, subject: &[u8], last: Position) {
         if let Some(held) = self.held.get_mut(subject) {
             held.row.last = last;
         }
     }
 
-    /// Shows all subjects that match one of the filters, in no order that means something.
+    /// Visits all subjects that match the filters, in unspecified order.
     pub(crate) fn scan(
         &self,
         rows: &Rows,
@@ -365,9 +365,9 @@ impl Subjects {
         Ok(())
     }
 
-    /// The same in steps, between which subjects may come, change and go. The first one shows those in RAM; the others `most` rows
-    /// at most, from a subject on, whether they are in RAM or not: a subject may be shown twice, and none is left out that is there
-    /// all the time. Returns where to go on; `None`: this was all.
+    /// One step of an incremental scan, during which subjects may change. The first step (`from` is `None`) visits the cached
+    /// subjects; each later one reads up to `max_rows` stored rows starting at `from`. A subject may be visited twice, but none
+    /// that exists throughout is missed. Returns the next `from`, or `None` at the end.
     pub(crate) fn scan_some(
         &self,
         rows: &Rows,
@@ -409,7 +409,8 @@ impl Subjects {
         Ok(next)
     }
 
-    /// Shows all of them in their order, whatever is in RAM: who stops early has seen the same on every replica.
+    /// Visits the matching subjects in sorted order regardless of the cache, so that a scan that stops early is the same on
+    /// every replica.
     pub(crate) fn scan_in_order(
         &self,
         rows: &Rows,
@@ -469,23 +470,23 @@ fn key_ranges(rows: &Rows, stream: StreamId, filters: &Filters) -> impl Iterator
     })
 }
 
-/// What adding a message did.
+/// The result of adding a message to a subject.
 pub(crate) struct Pushed {
-    /// Messages of the subject now.
+    /// The subject's new message count.
     pub(crate) count: u64,
-    /// The subject had none before.
+    /// Whether the subject had no messages before.
     pub(crate) is_new: bool,
-    /// The message that was its only one before.
+    /// The subject's previous message, if it was the only one.
     pub(crate) replaced: Option<Position>,
     pub(crate) changed_bytes: usize,
 }
 
-/// What removing a message did.
+/// The result of removing a message from a subject.
 #[derive(Default)]
 pub(crate) struct Removed {
-    /// The subject has no message any more.
+    /// Whether the subject has no messages left.
     pub(crate) is_empty: bool,
-    /// Another message is the subject's last now.
+    /// The subject's new last sequence, if it changed.
     pub(crate) new_last: Option<u64>,
     pub(crate) changed_bytes: usize,
 }

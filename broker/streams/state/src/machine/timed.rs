@@ -1,4 +1,4 @@
-//! Applying per-message TTLs, delete markers and schedules.
+//! Applies per-message TTLs, delete markers and schedules.
 
 use mainstem_record::{Record, headers};
 use mainstem_storage::StorageError;
@@ -15,11 +15,11 @@ use crate::keys::deadline::{BLOCK_SEQS, Index};
 use crate::timed::{self, Directive, NEVER};
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
-/// The message bytes that one command reads to index a backlog.
+/// Maximum message bytes that one command reads to index a backlog.
 const INDEX_BYTES: u64 = 4 << 20;
 
 impl StreamState {
-    /// Call it after appending a message to a stream with deadlines.
+    /// Indexes the deadlines of a message that was just appended.
     pub(super) fn index_appended(
         &mut self,
         cx: &mut Context,
@@ -58,7 +58,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Enabling deadlines also applies to the messages that are stored already.
+    /// Schedules the stored messages for indexing if TTLs or schedules were enabled.
     pub(super) fn reconfigure_deadlines(&mut self, cx: &mut Context, old: &StreamConfig) {
         let flags = |config: &StreamConfig| (config.allow_msg_ttl, config.allow_msg_schedules);
         if flags(old) != flags(&self.config) {
@@ -66,7 +66,7 @@ impl StreamState {
         }
     }
 
-    /// Takes in the progress of schedules from a move or an archive.
+    /// Applies the next firing times of schedules from a move or an archive.
     pub(super) fn take_schedules(
         &mut self,
         cx: &mut Context,
@@ -87,7 +87,7 @@ impl StreamState {
         cancels.then(|| headers::value(message.headers, timed::SCHEDULER))?
     }
 
-    /// A cancellation must not purge ordinary messages.
+    /// Refuses a cancellation whose subject holds no schedule, since it would purge ordinary messages.
     pub(super) fn check_cancellation(
         &mut self,
         cx: &Context,
@@ -174,7 +174,7 @@ impl StreamState {
             return self.remove_known(cx, position, &subject);
         };
         self.enqueue_republish(cx, self.last_seq + 1, place.timestamp_ns, &record)?;
-        // Removing it first keeps the marker from evicting another message.
+        // Removing the message first keeps the marker from evicting another one.
         self.remove_known(cx, position, &subject)?;
         let seq = self.store(cx, place, &marker)?;
         self.note_id(cx, place, &Conditions::default(), seq);

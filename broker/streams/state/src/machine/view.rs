@@ -1,4 +1,4 @@
-//! Questions to the state.
+//! The state machine's read interface.
 
 use std::collections::HashMap;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -17,28 +17,28 @@ use crate::command::{ConsumerId, StreamId};
 use crate::keys::subject::SubjectRow;
 use crate::matching::Filters;
 
-/// Messages at the end that are looked at one by one to be counted. Low in tests.
+/// Matches among at most this many trailing messages are counted by scanning them. Small in tests.
 const NEAR: u64 = if cfg!(test) { 4 } else { 256 };
 
-/// The state of a group between two entries.
+/// A group's state between two entries.
 pub struct View {
     pub(super) streams: Streams,
     pub(super) cx: Context,
-    /// Time of the last entry.
+    /// Timestamp of the last entry.
     pub(super) last_ns: u64,
-    /// Why nothing more is applied.
+    /// The error that stopped the state machine, if any.
     pub(super) broken: Option<StorageError>,
     pub(super) matcher: Matcher,
     pub(super) commands_since_sweep: usize,
-    /// Where messages were looked for last while the log was stripped.
+    /// Per-stream search hints for log cleaning.
     pub(super) looks: HashMap<StreamId, Look>,
 }
 
-/// A subject, and how many messages it has.
+/// A subject and its message count.
 type SubjectCount = (Box<[u8]>, u64);
 
 impl View {
-    /// All streams, in no order that means something.
+    /// All streams, in unspecified order.
     #[inline]
     pub fn streams(&self) -> impl ExactSizeIterator<Item = &StreamState> {
         self.streams.values().map(|stream| &**stream)
@@ -49,7 +49,7 @@ impl View {
         self.streams.get(&id).map(|stream| &**stream)
     }
 
-    /// Notes when a consumer was last at work.
+    /// Stores the times of a consumer's last delivery and ack.
     #[inline]
     pub fn note_activity(&mut self, stream: StreamId, consumer: ConsumerId, activity: Activity) {
         let stream = self.streams.get_mut(&stream);
@@ -58,19 +58,19 @@ impl View {
         }
     }
 
-    /// Time of the last entry, nanoseconds since the Unix epoch: the next one's is not before it.
+    /// Timestamp of the last entry, in nanoseconds since the Unix epoch. No later entry is applied with an earlier one.
     pub fn last_timestamp_ns(&self) -> u64 {
         self.last_ns
     }
 
-    /// Why nothing more is applied.
+    /// The error that stopped the state machine, if any.
     #[inline]
     pub fn broken(&self) -> Option<&StorageError> {
         self.broken.as_ref()
     }
 
-    /// Shows which streams changed since the last call, and how, as far as consumers or ages of messages are concerned;
-    /// `None`: it is gone. Returns what `look` makes of them.
+    /// Takes the changes that concern consumers or expiry since the last call, and maps each stream's through `visit`. A deleted
+    /// stream is passed as `None`.
     pub fn take_changes<T>(
         &mut self,
         mut look: impl FnMut(StreamId, Option<(&StreamState, Change)>) -> T,
@@ -90,13 +90,14 @@ impl View {
         !self.cx.changed.is_empty() || self.cx.held.is_changed()
     }
 
-    /// By how much accounts hold more or less than at the last call.
+    /// Takes the changes in account usage since the last call.
     #[inline]
     pub fn take_grown(&mut self) -> Vec<Grown> {
         self.cx.held.take()
     }
 
-    /// The state is about to go: nothing of it counts any more. Returns what [`take_grown`](View::take_grown) told in vain.
+    /// Releases all usage before the state is dropped. Returns deltas that cancel everything that
+    /// [`take_usage_deltas`](View::take_usage_deltas) reported.
     #[inline]
     pub fn give_up_held(&mut self) -> Vec<Grown> {
         let held = std::mem::take(&mut self.cx.held);
@@ -104,13 +105,13 @@ impl View {
         self.cx.held.take()
     }
 
-    /// A stream and what it shares with the others.
+    /// Borrows a stream together with the shared context.
     pub(super) fn parts(&mut self, id: StreamId) -> Option<(&mut StreamState, &mut Context)> {
         let stream = self.streams.get_mut(&id)?;
         Some((stream, &mut self.cx))
     }
 
-    /// Where a message is; `None`: there is none with that sequence.
+    /// The position of a message; `None` if it does not exist.
     #[inline]
     pub fn position(&mut self, id: StreamId, seq: u64) -> Result<Option<Position>, StorageError> {
         match self.parts(id) {
@@ -119,7 +120,7 @@ impl View {
         }
     }
 
-    /// Those of some sequences that have no message.
+    /// Returns those of `seqs` that have no message.
     pub fn not_there(
         &mut self,
         id: StreamId,
@@ -132,7 +133,7 @@ impl View {
         for seq in seqs {
             let is_inside = (stream.first_seq..=stream.last_seq).contains(&seq);
             if is_inside && stream.num_deleted() > 0 {
-                // Its neighbours are asked for next.
+                // Cache the block, since neighboring sequences are likely to be checked next.
                 stream.deleted.hold_range(&cx.rows, id, seq, seq)?;
             }
             if !stream.is_live(&cx.rows, seq)? {
@@ -142,7 +143,7 @@ impl View {
         Ok(gone)
     }
 
-    /// There is a message with that sequence, and it matches.
+    /// Whether the message `seq` exists and matches.
     #[inline]
     pub fn is_match(&mut self, id: StreamId, filters: &Filters, seq: u64) -> Result<bool, StorageError> {
         let Some((stream, cx)) = self.parts(id) else {
@@ -154,8 +155,8 @@ impl View {
         }
     }
 
-    /// The first message at or after `from` that matches. For whoever asks once: one that goes on asks for
-    /// [several](View::next_matches), and what was worked out for it is remembered.
+    /// The first matching message at or after `from`, for one-off lookups. Sequential readers should use
+    /// [`next_matches`](View::next_matches), which has its own cache.
     #[inline]
     pub fn next_match(
         &mut self,
@@ -172,7 +173,7 @@ impl View {
         }
     }
 
-    /// The first messages at or after `from` that match, up to `limit`, behind what is in `into`.
+    /// Appends up to `limit` matching messages at or after `from` to `into`.
     pub fn next_matches(
         &mut self,
         id: StreamId,
@@ -222,14 +223,14 @@ impl View {
         }
     }
 
-    /// What a queue's messages count towards its byte limit.
+    /// The bytes that a queue's messages count toward its byte limit.
     #[inline]
     pub fn weight(&mut self, id: StreamId) -> Result<u64, StorageError> {
         self.parts(id)
             .map_or(Ok(0), |(stream, cx)| stream.weight(&cx.rows))
     }
 
-    /// Messages at or after `from` that match, exactly.
+    /// The exact number of matching messages at or after `from`.
     pub fn count_from(&mut self, id: StreamId, filters: &Filters, from: u64) -> Result<u64, StorageError> {
         if let Some(count) = self.count_near(id, filters, from)? {
             return Ok(count);
@@ -251,7 +252,7 @@ impl View {
         Ok(count)
     }
 
-    /// The same where that takes no look at all subjects that match, nor at many messages. `None`: it does.
+    /// Like [`count_from`](View::count_from), but returns `None` if that would scan all matching subjects or many messages.
     pub fn count_near(
         &mut self,
         id: StreamId,
@@ -290,7 +291,7 @@ impl View {
         Ok(Some(count))
     }
 
-    /// Subjects that match, with how many messages each has, in order; `None`: more than `limit`.
+    /// The matching subjects with their message counts, sorted; `None` if there are more than `limit`.
     pub fn subjects(
         &mut self,
         id: StreamId,
@@ -312,8 +313,7 @@ impl View {
         Ok(Some(found).filter(|found| found.len() <= limit))
     }
 
-    /// The last message of each subject that matches, in order. With `up_to`, as it was when that sequence was the last,
-    /// of those messages that are still there; 0: now.
+    /// The last message of each matching subject, in sequence order. A nonzero `up_to` ignores later messages.
     #[inline]
     pub fn last_per_subject(
         &mut self,
@@ -325,7 +325,7 @@ impl View {
         Ok(last.unwrap_or_default())
     }
 
-    /// The same; `None`: of more than `limit` subjects.
+    /// Like [`last_per_subject`](View::last_per_subject), but returns `None` if more than `limit` subjects match.
     pub fn last_of_few_subjects(
         &mut self,
         id: StreamId,
@@ -353,8 +353,9 @@ impl View {
         Ok(Some(last))
     }
 
-    /// The same for any number of subjects, in steps between which others have their turn: what `most` of them have, from a subject
-    /// on, and which one is next. `from`: none at first. The positions are in no order, and some come twice.
+    /// One page of [`last_per_subject`](View::last_per_subject), so that the lock can be released in between. Reads up to
+    /// `max_rows` subjects starting at `from` (`None` at first), and also returns the next `from`. The positions are unordered,
+    /// and may repeat across pages.
     pub fn last_of_some_subjects(
         &mut self,
         id: StreamId,
@@ -375,7 +376,8 @@ impl View {
         Ok((last.positions(rows, stream)?, next))
     }
 
-    /// The subjects with their first and last sequences, in the same steps.
+    /// Appends one page of matching subjects with their first and last sequences. Pages work as in
+    /// [`last_per_subject_page`](View::last_per_subject_page).
     pub fn some_subjects(
         &self,
         id: StreamId,
@@ -394,7 +396,7 @@ impl View {
             })
     }
 
-    /// The first message that came at or after a time; behind the last one, if there is none.
+    /// Sequence of the first message stored at or after `at_ns`, or the next sequence if there is none.
     pub fn seq_at_time(&mut self, id: StreamId, at_ns: u64) -> Result<u64, StorageError> {
         let Some((stream, cx)) = self.parts(id) else {
             return Ok(1);
@@ -411,7 +413,7 @@ impl View {
         Ok(stream.next_live(&cx.rows, low)?.unwrap_or(end))
     }
 
-    /// Time of the first message, nanoseconds since the Unix epoch; `None`: there is none.
+    /// Timestamp of the first message, in nanoseconds since the Unix epoch; `None` if the stream is empty.
     pub fn first_timestamp_ns(&mut self, id: StreamId) -> Result<Option<u64>, StorageError> {
         let Some(seq) = self.stream(id).map(|stream| stream.first_seq) else {
             return Ok(None);
@@ -419,7 +421,7 @@ impl View {
         Ok(self.position(id, seq)?.map(|position| position.timestamp_ns))
     }
 
-    /// Sequences between the first and the last whose messages are gone, up to `limit`.
+    /// Up to `limit` deleted sequences between the first and the last.
     pub fn deleted(&mut self, id: StreamId, limit: usize) -> Result<Vec<u64>, StorageError> {
         let mut deleted = Vec::new();
         let Some(stream) = self.streams.get(&id).filter(|stream| stream.num_deleted() > 0) else {
@@ -437,16 +439,16 @@ impl View {
     }
 }
 
-/// The last messages of subjects, as they were when a sequence was the stream's last.
+/// Collects each subject's last message at or below a sequence.
 struct LastOfEach {
     up_to: u64,
     last: Vec<Position>,
-    /// Sequences of those that are not the last of their subjects any more.
+    /// Sequences for subjects that also have messages above `up_to`. Their positions must still be looked up.
     earlier: Vec<u64>,
 }
 
 impl LastOfEach {
-    /// 0: now.
+    /// An `up_to` of 0 means no bound.
     fn new(up_to: u64) -> Self {
         Self {
             up_to: if up_to == 0 { u64::MAX } else { up_to },
@@ -486,7 +488,7 @@ impl LastOfEach {
 }
 
 impl StreamState {
-    /// Positions of messages one after the other: run by run.
+    /// Appends the positions of up to `limit` consecutive live messages, one run at a time.
     fn next_positions(
         &mut self,
         cx: &Context,

@@ -1,7 +1,8 @@
-//! Writers: each of their records is stored once and in order, and their transactions are seen whole or not at all.
+//! Idempotent and transactional producers (writers): each record is stored once and in order, and transactions are visible
+//! atomically.
 //!
-//! What a transaction writes gets its sequences at once, and readers wait before the first of them. An abort removes these messages,
-//! so no reader has to know of transactions. The end of one takes a sequence without a message.
+//! A transaction's messages get their sequences immediately, and readers stop before the first of them. An abort removes these
+//! messages, so readers need no knowledge of transactions. The end of a transaction consumes one sequence without a message.
 
 use std::ops::ControlFlow;
 
@@ -19,28 +20,28 @@ use crate::keys::ledger::{Ledger, Open, Period};
 use crate::keys::writer::{self, WriterRow, Written};
 use crate::keys::{Kind, of_stream};
 
-/// Records of a writer that are known again: so many it may have under way.
+/// Recent records per writer whose retries are detected. This is also the most that it may have in flight.
 const REMEMBERED: usize = 5;
-/// A writer that was not heard of for a week may be forgotten.
+/// Idle time after which a writer's row may be deleted.
 const SILENCE_NS: u64 = 7 * 24 * 3600 * 1_000_000_000;
-/// Writers that are looked at for that when a new one comes.
+/// Number of writers checked for idleness when a new one appears.
 const SWEPT: usize = 4;
-/// Open transactions of a stream, and stretches of messages of one, between those of others.
+/// Maximum open transactions per stream. The next constant limits the separate sequence ranges of one transaction.
 const MAX_OPEN: usize = 10_000;
 const MAX_RANGES: usize = 65_536;
 
 const NUMBERS: u32 = u32::MAX >> 1;
 const DONE: Outcome = Outcome::Done { removed: 0 };
 
-/// A writer, as operators see it.
+/// A writer's state, for administration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriterInfo {
     pub writer: Writer,
-    /// The number of its last message.
+    /// Producer sequence of its last message.
     pub last_number: Option<u32>,
-    /// Nanoseconds since the Unix epoch.
+    /// Time of its last activity, in nanoseconds since the Unix epoch.
     pub heard_ns: u64,
-    /// The number of its open transaction, and the first message of that.
+    /// Number and first sequence of its open transaction.
     pub open: Option<(u64, Option<u64>)>,
 }
 
@@ -125,7 +126,8 @@ impl StreamState {
         Ok(outcome)
     }
 
-    /// Why a record is not stored; `None`: it is its turn. A writer that is not known may have been forgotten, and begins anywhere.
+    /// Checks a record's epoch, producer sequence and transaction. Returns its outcome if it must not be stored. An unknown
+    /// writer may have expired, so it can start at any sequence.
     fn check_turn(
         &self,
         known: Option<&mut WriterRow>,
@@ -164,7 +166,7 @@ impl StreamState {
         (of.first != row.next_number()).then(|| refused(WriterRefusal::OutOfOrder))
     }
 
-    /// Begins or ends a transaction. An abort takes steps.
+    /// Applies a transaction marker. An abort may take several commands.
     pub(super) fn mark(
         &mut self,
         cx: &mut Context,
@@ -207,7 +209,7 @@ impl StreamState {
             if self.last_seq < MAX_SEQ {
                 self.leave_gap(cx)?;
             }
-            // Readers go on.
+            // Wake consumers, since the stable sequence may have advanced.
             self.note_change(cx, |change| change.stored = true);
         }
         self.remember(cx, (writer, known), now_ns, |row| row.ended = number)?;
@@ -223,7 +225,8 @@ impl StreamState {
         value.map(|value| decode(rows, &value)).transpose()
     }
 
-    /// Changes the row of a writer. For one that is new, those behind it go that are silent: ids are random, so all have their turn.
+    /// Updates a writer's row. For a new writer, also deletes idle ones among the next few IDs. IDs are random, so all are
+    /// checked eventually.
     fn remember(
         &self,
         cx: &mut Context,
@@ -247,7 +250,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Takes in the row of a writer, or without one the ledger, as another group had it.
+    /// Stores a moved writer's row, or the transaction state if `writer` is `None`.
     pub(super) fn take_row(&mut self, cx: &mut Context, writer: Option<u64>, row: &[u8]) -> Outcome {
         let taken = match writer {
             Some(writer) => WriterRow::decode(row).map(|_| {
@@ -264,7 +267,7 @@ fn decode(rows: &Rows, value: &[u8]) -> Result<WriterRow, StorageError> {
     WriterRow::decode(value).map_err(|error| rows.damaged("producer record", error))
 }
 
-/// Writers from this id on, in order.
+/// Reads up to `max` writers in ID order, starting at `from`.
 pub(super) fn rows_from(
     rows: &Rows,
     stream: StreamId,
@@ -284,7 +287,7 @@ pub(super) fn rows_from(
 }
 
 impl View {
-    /// Writers of a stream from this id on.
+    /// Lists up to `max` of a stream's writers, starting at ID `from`.
     pub fn writers(&self, id: StreamId, from: u64, most: usize) -> Result<Vec<WriterInfo>, StorageError> {
         let Some(stream) = self.stream(id) else {
             return Ok(Vec::new());
@@ -306,14 +309,14 @@ impl View {
             .collect())
     }
 
-    /// Whether one of the first `most` writers has ended a transaction here.
+    /// Whether any of the first `max` writers has ended a transaction in this stream.
     pub fn has_transactions(&self, id: StreamId, most: usize) -> Result<bool, StorageError> {
         Ok(rows_from(&self.cx.rows, id, 0, most)?
             .iter()
             .any(|(_, row)| row.ended > 0))
     }
 
-    /// The writer has a transaction open there, in this epoch.
+    /// Whether the writer has an open transaction in this stream and epoch.
     pub fn is_in_transaction(&self, id: StreamId, writer: Writer) -> Result<bool, StorageError> {
         let Some(stream) = self
             .stream(id)

@@ -1,4 +1,4 @@
-//! Entries of the meta group: one command each, `[version u8][kind u8]` and a body.
+//! Log entries of the metadata group. Each is one command: `[version u8][kind u8]` and a body.
 
 use std::sync::Arc;
 
@@ -30,14 +30,14 @@ const UPDATE_IF: u8 = 37;
 const DELETE_IF: u8 = 38;
 const RESTORE: u8 = 40;
 
-/// What changes names. Time and limits stand in it, put there by the leader.
+/// A change to the metadata. The leader puts timestamps and limits into the command, so that applying it is deterministic.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MetaCommand {
     Create {
         account: Box<str>,
         group: u32,
         created_ns: u64,
-        /// Streams that the account may have; -1: no limit.
+        /// The account's stream limit; -1: no limit.
         max_streams: i64,
         config: StreamConfig,
     },
@@ -59,53 +59,54 @@ pub enum MetaCommand {
         id: StreamId,
         expected: StreamConfig,
     },
-    /// A node is there, or says something else of itself than before.
+    /// Adds a node, or updates its name, address or tags.
     PutNode(NodeRecord),
-    /// Nothing, unless the group's number is the next one, or that of a group of a node that was alone. Its members begin it.
+    /// Adds a data group, which its members then bootstrap. Refused unless its ID is the next one, or that of a standalone
+    /// node's group.
     AddGroup(GroupRecord),
-    /// The stream is to be moved to another group. Refused, while it is moved already.
+    /// Starts moving a stream to another group. Refused while it is already moving.
     BeginMove {
         id: StreamId,
         to: u32,
     },
-    /// The move of that number has ended: the stream is in the other group, or stays where it is. What is said first counts.
+    /// Ends a move: commits it if `moved`, and otherwise aborts it. The first outcome recorded wins.
     EndMove {
         id: StreamId,
         number: u64,
         moved: bool,
     },
-    /// What is to become of a node. One that is gone stays so.
+    /// Sets a node's lifecycle state. `Gone` is final.
     SetState {
         node: u64,
         state: NodeState,
     },
-    /// Nothing, unless the group is as it was thought to be: two that look after the cluster never undo each other's work.
+    /// Compare-and-set of a group's record, so that two controllers never undo each other's work.
     ChangeGroup {
         from: GroupRecord,
         to: GroupRecord,
     },
-    /// Nothing, unless the group holds no stream.
+    /// Removes a group. Refused while it holds a stream.
     RemoveGroup {
         group: u32,
     },
-    /// A node was started. Nothing, if it has been started later already: its folder was rolled back.
+    /// Records a node's start. Refused if a later start is recorded, which means that its data directory was rolled back.
     Started {
         node: u64,
         start: Start,
     },
-    /// Formats of this level are written from now on. Nothing, if those of a later one are.
+    /// Activates a format version. Has no effect if a later one is active.
     UseLevel(u32),
     /// Requires format 5.
     Restore(RestoreCommand),
 }
 
-/// What changed, or why nothing did.
+/// The result of applying a metadata command.
 pub type MetaOutcome = Result<Changed, Error>;
 
-/// What a command changed.
+/// The metadata that a command changed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Changed {
-    /// The stream as it is now; for a deletion, as it was.
+    /// The stream's new record; for a deletion, its last one.
     Stream(Arc<Placed>),
     Members,
 }
@@ -224,7 +225,7 @@ impl MetaCommand {
         out.into()
     }
 
-    /// The bytes are a command.
+    /// Whether the bytes decode as a command.
     pub fn is_valid(bytes: &[u8]) -> bool {
         Self::decode(bytes).is_ok()
     }

@@ -1,4 +1,4 @@
-//! Which nodes there are, and which groups they hold together.
+//! Cluster membership: the nodes, and the data groups that they host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,55 +8,55 @@ use mainstem_storage::Kept;
 
 use super::rows::{Invalid, name};
 
-/// Groups below this are those of a node that is alone; they have no record, unless it has grown into a cluster.
+/// The first clustered group ID. Lower IDs belong to a standalone node, and have records only once it has grown into a cluster.
 pub const FIRST_GROUP: u32 = 16;
 
-/// Nodes of a group, and tags of a node, at most.
+/// Maximum members per group and tags per node.
 const MAX_LIST: u64 = 1024;
 
-/// A node of the cluster, as it says of itself.
+/// A cluster node's identity, as it announces it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeRecord {
     pub id: u64,
     pub name: Box<str>,
-    /// Where the other nodes reach it: `host:port`.
+    /// The `host:port` at which other nodes reach it.
     pub address: Box<str>,
     pub tags: Vec<Box<str>>,
 }
 
-/// What is to become of a node.
+/// A node's lifecycle state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodeState {
-    /// It takes its part.
+    /// The node accepts replicas.
     #[default]
     Active,
-    /// Its replicas go elsewhere, and no new ones come.
+    /// Its replicas are being moved away, and it gets no new ones.
     Draining,
-    /// The same, and then it is gone.
+    /// Like `Draining`, but the node becomes `Gone` afterwards.
     Leaving,
-    /// It is no part of the cluster any more, and never will be: its number is not used again.
+    /// Permanently removed from the cluster. Its ID is never reused.
     Gone,
 }
 
-/// One start of a node. The number grows from start to start, and the word is made anew each time: a node whose folder was
-/// rolled back has a number that was there already, with another word.
+/// Identifies one start of a node, by a counter and a random nonce. A node whose data directory was rolled back repeats a
+/// counter value with a different nonce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Start {
     pub number: u64,
     pub word: u64,
 }
 
-/// A data group, and who has replicas of it.
+/// A data group's metadata record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord {
     pub id: u32,
     pub kept: Kept,
-    /// Who should have a replica: whoever leads the group sees to it.
+    /// The nodes that should have a replica. The group's leader converges on this set.
     pub members: BTreeSet<u64>,
-    /// Who may begin the group where nobody has. Of a memory group these are its voters as of its last change: it begins
-    /// anew when all of them have started again.
+    /// The nodes that may bootstrap the group. For a memory group, these are the voters as of its last change: it is
+    /// bootstrapped again once all of them have restarted.
     pub founders: BTreeSet<u64>,
-    /// So many members it should have; it has fewer where there are too few nodes.
+    /// The desired number of members. There are fewer if the cluster has too few nodes.
     pub replicas: usize,
 }
 
@@ -64,12 +64,12 @@ pub struct GroupRecord {
 #[derive(Debug)]
 pub struct Members {
     nodes: BTreeMap<u64, Arc<NodeRecord>>,
-    /// Of those that are not active.
+    /// States of the nodes that are not active.
     states: BTreeMap<u64, NodeState>,
     starts: BTreeMap<u64, Start>,
     groups: BTreeMap<u32, Arc<GroupRecord>>,
     next_group: u32,
-    /// The newest formats that may have been written. It never falls.
+    /// The active format version: the newest that may have been written. It never decreases.
     pub level: u32,
 }
 
@@ -87,29 +87,28 @@ impl Default for Members {
 }
 
 impl Members {
-    /// A node that is part of the cluster, or was.
+    /// The record of a current or removed node.
     pub fn node(&self, id: u64) -> Option<&Arc<NodeRecord>> {
         self.nodes.get(&id)
     }
 
-    /// All that are, or were, in the order of their numbers.
+    /// All current and removed nodes, ordered by ID.
     pub fn known(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
         self.nodes.values()
     }
 
-    /// Those that are part of the cluster, in the order of their numbers.
+    /// The current nodes, ordered by ID.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
         let is_there = |node: &&Arc<NodeRecord>| self.state(node.id) != NodeState::Gone;
         self.nodes.values().filter(is_there)
     }
 
-    /// Those that take replicas, in the order of their numbers.
+    /// The nodes that accept replicas, ordered by ID.
     pub fn active(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
         self.nodes.values().filter(|node| self.is_active(node.id))
     }
 
-    /// What is to become of a node; of one that is not known, nothing.
-    /// Those that were part of the cluster.
+    /// IDs of the nodes that were removed from the cluster.
     pub fn gone(&self) -> BTreeSet<u64> {
         let gone = self.states.iter().filter(|(_, state)| **state == NodeState::Gone);
         gone.map(|(id, _)| *id).collect()
@@ -119,12 +118,12 @@ impl Members {
         self.states.get(&id).copied().unwrap_or_default()
     }
 
-    /// The node is known, and takes replicas.
+    /// Whether the node is known and accepts replicas.
     pub fn is_active(&self, id: u64) -> bool {
         self.nodes.contains_key(&id) && self.state(id) == NodeState::Active
     }
 
-    /// The node is known, and part of the cluster.
+    /// Whether the node is known and has not been removed.
     pub fn is_there(&self, id: u64) -> bool {
         self.nodes.contains_key(&id) && self.state(id) != NodeState::Gone
     }
@@ -133,12 +132,12 @@ impl Members {
         self.groups.get(&id)
     }
 
-    /// In the order of their numbers.
+    /// All data groups, ordered by ID.
     pub fn groups(&self) -> impl Iterator<Item = &Arc<GroupRecord>> {
         self.groups.values()
     }
 
-    /// The number that the next group gets.
+    /// The ID for the next group.
     pub fn next_group(&self) -> u32 {
         self.next_group
     }
@@ -154,7 +153,7 @@ impl Members {
         }
     }
 
-    /// The last start of a node that is known.
+    /// The node's last recorded start.
     pub fn start(&self, id: u64) -> Start {
         self.starts.get(&id).copied().unwrap_or_default()
     }
@@ -167,7 +166,7 @@ impl Members {
         self.groups.remove(&id);
     }
 
-    /// Numbers below this were given to groups, also if those are gone.
+    /// Marks all group IDs below `next` as used, even if their groups were removed.
     pub(crate) fn set_next_group(&mut self, next: u32) {
         self.next_group = self.next_group.max(next);
     }
@@ -202,7 +201,7 @@ impl NodeRecord {
 }
 
 impl Start {
-    /// This start comes behind another one, or is the same.
+    /// Whether this start is later than `other`, or the same.
     pub(super) fn is_behind_or_is(self, other: Self) -> bool {
         self.number > other.number || self == other
     }
@@ -242,7 +241,7 @@ impl NodeState {
 }
 
 impl GroupRecord {
-    /// A group that these nodes begin.
+    /// A new group, which `members` bootstrap.
     pub fn new(id: u32, kept: Kept, members: BTreeSet<u64>) -> Self {
         Self {
             id,
@@ -253,7 +252,7 @@ impl GroupRecord {
         }
     }
 
-    /// Behind [`encode_new`](Self::encode_new), what differs from a group that is new.
+    /// Encodes the full record: the fields of [`encode_new`](Self::encode_new), then those that can differ from a new group's.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         self.encode_new(out);
         put_set(out, &self.founders);
@@ -269,7 +268,7 @@ impl GroupRecord {
         })
     }
 
-    /// A group that its members begin, all of them.
+    /// Encodes a new group, whose initial voters and replica count follow from its members.
     pub(super) fn encode_new(&self, out: &mut Vec<u8>) {
         out.put_varint(u64::from(self.id));
         out.put_u8(match self.kept {

@@ -1,4 +1,4 @@
-//! Names that lost rows, put together from what the streams themselves say. For `mainstem doctor`.
+//! Rebuilds lost metadata records from the streams' own rows, for `mainstem doctor`.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::rows;
 use crate::command::StreamId;
 use crate::keys::stream::StreamRow;
 
-/// Adds the names of streams of data groups that have none. Returns how many.
+/// Adds a metadata record for each of `streams` that has none. Returns the number added.
 pub fn mend(
     group: GroupId,
     state: &Arc<dyn StateStore>,

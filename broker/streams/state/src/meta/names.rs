@@ -1,4 +1,4 @@
-//! Which streams there are, by account and name, and which subjects they capture.
+//! The stream catalog: streams by ID, account and name, and the subjects that they capture.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -12,50 +12,51 @@ use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::matching;
 
-/// A stream's place.
+/// A stream's metadata record: its identity, group and configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Placed {
     pub id: StreamId,
     pub account: Arc<str>,
-    /// The group that holds its data.
+    /// The data group that holds the stream.
     pub group: u32,
     pub created_ns: u64,
     pub config: Arc<StreamConfig>,
     pub moves: Moves,
 }
 
-/// A stream's moves between groups.
+/// The state of a stream's moves between groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moves {
-    /// How many were begun: the number of the last one.
+    /// ID of the last move that was started, which is also the number of moves.
     pub begun: u64,
-    /// The group that it is moved to now.
+    /// Target group of the move in progress.
     pub to: Option<u32>,
-    /// The number of the move that brought it where it is; 0: it was created there.
+    /// ID of the move that brought the stream to its group; 0 if it was created there.
     pub came_by: u64,
 }
 
 impl Moves {
-    /// The number of the move that goes on now, and where it goes to.
+    /// ID and target group of the move in progress.
     pub fn current(&self) -> Option<(u64, u32)> {
         Some((self.begun, self.to?))
     }
 }
 
-/// All streams.
+/// The metadata records of all streams.
 #[derive(Debug, Default)]
 pub struct Names {
     by_id: BTreeMap<u64, Arc<Placed>>,
-    /// Those that move.
+    /// IDs of the streams with a move in progress.
     moving: BTreeSet<u64>,
     accounts: HashMap<Arc<str>, Account>,
     totals: Totals,
     groups: BTreeMap<u32, Totals>,
     /// Streams being restored. They count only toward the load of their groups.
     staged: BTreeMap<StreamId, Staged>,
-    /// The move number of the last cluster restore that began.
+    /// Move ID of the last cluster restore that began.
     pub last_restore: u64,
-    /// Changes with any stream. Not replicated, and never repeats in a process, even after a snapshot replaces all names.
+    /// Changes whenever any record does. Not replicated, and never repeats in a process, even after a snapshot replaces the
+    /// catalog.
     pub version: u64,
 }
 
@@ -84,13 +85,13 @@ impl Names {
             .map_or(0, |account| account.names.len())
     }
 
-    /// Of an account, or of all.
+    /// Totals for one account, or for all if `None`.
     pub fn totals(&self, account: Option<&str>) -> Totals {
         let of = |account| self.accounts.get(account).map(|account| account.totals);
         account.map_or(Some(self.totals), of).unwrap_or_default()
     }
 
-    /// What a group holds or is about to.
+    /// Totals of a group's streams. A moving stream counts toward its target.
     pub fn load(&self, group: u32) -> Totals {
         self.groups.get(&group).copied().unwrap_or_default()
     }
@@ -112,23 +113,23 @@ impl Names {
         self.accounts.keys().cloned().collect()
     }
 
-    /// All streams, in the order of their numbers.
+    /// All streams, ordered by ID.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Placed>> {
         self.by_id.values()
     }
 
-    /// Those with higher numbers than this, in the same order.
+    /// The streams with IDs above `id`, ordered by ID.
     pub fn behind(&self, id: StreamId) -> impl Iterator<Item = &Arc<Placed>> {
         let behind = (Bound::Excluded(id.0), Bound::Unbounded);
         self.by_id.range(behind).map(|(_, placed)| placed)
     }
 
-    /// Those that are moved now, in the same order.
+    /// The streams with a move in progress, ordered by ID.
     pub fn moving(&self) -> impl Iterator<Item = &Arc<Placed>> {
         self.moving.iter().filter_map(|id| self.by_id.get(id))
     }
 
-    /// The streams of an account, in the order of their names.
+    /// The streams of an account, ordered by name.
     pub fn of_account<'a>(&'a self, account: &str) -> impl Iterator<Item = &'a Arc<Placed>> {
         self.accounts
             .get(account)
@@ -137,7 +138,7 @@ impl Names {
             .filter_map(|id| self.by_id.get(&id.0))
     }
 
-    /// Another stream than `but` captures something of `subjects`.
+    /// Whether a stream other than `except` captures any subject that overlaps with `subjects`.
     pub fn overlaps(&self, account: &str, subjects: &[Box<str>], but: Option<StreamId>) -> bool {
         let Some(account) = self.accounts.get(account) else {
             return false;

@@ -1,7 +1,12 @@
-//! Rows of the meta group: `[group u32][1][stream id u64]` for a stream, `[group u32][2]` for the next id,
-//! `[group u32][3][node id u64]` for a node, `[group u32][4][group u32]` for a data group, `[group u32][5]` for the level
-//! in use, unless that is the first, `[group u32][6][stream id u64]` for a staged stream, `[group u32][7]` for the
-//! number of the last cluster restore. Keys are big-endian; values begin with their version.
+//! Row encodings of the metadata group. Keys are big-endian, and values begin with their version.
+//!
+//! - `[group u32][1][stream id u64]`: a stream
+//! - `[group u32][2]`: the next stream and group IDs
+//! - `[group u32][3][node id u64]`: a node
+//! - `[group u32][4][group u32]`: a data group
+//! - `[group u32][5]`: the active format version, unless it is 1
+//! - `[group u32][6][stream id u64]`: a staged stream
+//! - `[group u32][7]`: the move ID of the last cluster restore
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,10 +21,10 @@ use crate::command::StreamId;
 use crate::config::{InvalidConfig, StreamConfig};
 
 const VERSION: u8 = 1;
-/// Of streams that were moved, or are: it added their moves. Of other streams it is not written.
+/// Version of a stream row that includes its moves. Written only for streams that have started a move.
 const MOVED_VERSION: u8 = 2;
-/// Nodes have a state, groups have founders, and a group's number is not used again. Rows of version 1 are those of nodes
-/// that are active, and of groups as they were begun.
+/// Version 2 added node states, groups' initial voters, and the next group ID. In version 1, all nodes are active and all groups
+/// have their initial members.
 const CHANGING: u8 = 2;
 
 const STREAM: u8 = 1;
@@ -30,11 +35,11 @@ const LEVEL: u8 = 5;
 const STAGED: u8 = 6;
 const LAST_RESTORE: u8 = 7;
 
-/// A row as it is read.
+/// A decoded row.
 #[derive(Debug, PartialEq)]
 pub(super) enum Row {
     Stream(Placed),
-    /// The numbers that the next stream and the next group get.
+    /// The next stream ID and the next group ID.
     Next(u64, u32),
     Node(NodeRecord, NodeState, Start),
     Group(GroupRecord),
@@ -43,7 +48,7 @@ pub(super) enum Row {
     LastRestore(u64),
 }
 
-/// Why something of the meta group can not be read.
+/// Error from decoding a row or command of the metadata group.
 #[derive(Debug, thiserror::Error)]
 pub enum Invalid {
     #[error("unknown version {0}")]
@@ -70,7 +75,7 @@ impl From<Invalid> for StorageError {
     }
 }
 
-/// Where the group's rows begin.
+/// The group's lowest key.
 pub(super) fn first(group: GroupId) -> Vec<u8> {
     key(group, STREAM)
 }
@@ -178,7 +183,7 @@ pub(super) fn encode_group(group: &GroupRecord) -> Vec<u8> {
     value
 }
 
-/// A stream's row, of which the number is known.
+/// Decodes a stream's row, given its ID.
 pub(super) fn decode_placed(id: StreamId, value: &mut Reader<'_>) -> Result<Placed, Invalid> {
     let is_moved = match value.u8()? {
         VERSION => false,

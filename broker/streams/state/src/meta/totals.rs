@@ -1,12 +1,12 @@
-//! Sums over streams, kept as they come and go: making one costs the same however many there are.
+//! Totals over streams, maintained incrementally, so that creating a stream costs the same however many exist.
 
 use crate::config::{Storage, StreamConfig};
 
-/// A stream's metadata that has it alone in a group.
+/// Stream metadata key that requests a dedicated group.
 pub const GROUP_KEY: &str = "mainstem.group";
 pub const DEDICATED: &str = "dedicated";
 
-/// The stream is to have a group of its own.
+/// Whether the stream should have a group of its own.
 pub fn is_dedicated(config: &StreamConfig) -> bool {
     let wanted = config.metadata.get(GROUP_KEY);
     wanted.is_some_and(|wanted| **wanted == *DEDICATED)
@@ -15,14 +15,14 @@ pub fn is_dedicated(config: &StreamConfig) -> bool {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     pub streams: i64,
-    /// Those that are to be alone.
+    /// Number of streams that want a dedicated group.
     pub dedicated: i64,
-    /// By [`Storage`].
+    /// Indexed by [`Storage`].
     reserved_bytes: [i128; 2],
 }
 
 impl Totals {
-    /// Counts a stream in (1) or out (-1).
+    /// Adds a stream to the totals (`sign` 1) or subtracts it (-1).
     pub(super) fn count(&mut self, config: &StreamConfig, sign: i64) {
         self.streams += sign;
         self.dedicated += sign * i64::from(is_dedicated(config));
@@ -30,7 +30,7 @@ impl Totals {
             i128::from(sign * config.max_bytes.max(0)) * i128::from(config.num_replicas.max(1));
     }
 
-    /// What their `max_bytes` come to, each replica counted.
+    /// Sum of the streams' `max_bytes`, counted once per replica.
     pub fn reserved_bytes(&self, storage: Storage) -> i64 {
         self.reserved_bytes[storage as usize]
             .try_into()

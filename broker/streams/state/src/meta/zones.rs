@@ -1,4 +1,4 @@
-//! How sets of nodes are spread over availability zones. Pure.
+//! Spreads replicas over availability zones. Pure functions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use super::{Members, NodeRecord};
 /// Prefix of the node tag that names the node's zone. Older releases store it like any other tag.
 pub const ZONE_TAG: &str = "mainstem.zone:";
 
-/// How many of a group's replicas one zone should hold at most.
+/// Maximum replicas of a group that one zone should hold.
 fn zone_limit(replicas: usize) -> usize {
     (replicas.saturating_sub(1) / 2).max(1)
 }
@@ -23,7 +23,8 @@ impl Members {
         self.node(node)?.zone()
     }
 
-    /// Replicas move for the sake of zones only when all zones are known, so not during the restarts that introduce them.
+    /// Whether every active node has a zone. Replicas move for the sake of zones only then, and so not during the restarts that
+    /// introduce them.
     pub fn all_have_zones(&self) -> bool {
         self.active().all(|node| node.zone().is_some())
     }

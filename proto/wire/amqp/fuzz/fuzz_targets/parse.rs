@@ -1,6 +1,7 @@
-//! Any bytes are frames, the beginning of one, or an error; and what is written again is the same.
+//! Fuzzes the parser: any input is frames, an incomplete frame or an error, and parsed methods and properties survive
+//! re-encoding.
 //!
-//! The first byte of the input chooses the longest frame, the rest is what a client sent behind the protocol header.
+//! The first input byte selects the maximum frame size. The rest is the client's bytes after the protocol header.
 
 #![no_main]
 
@@ -9,7 +10,7 @@ use std::collections::HashMap;
 use libfuzzer_sys::fuzz_target;
 use wire_amqp::{Expected, Frame, FrameKind, Method, Parsed, Part, Properties, ProtocolError, encode, parse};
 
-/// Prefixes of one frame that are tried at most.
+/// Maximum number of prefixes tried for one frame.
 const MAX_CUTS: usize = 64;
 
 fuzz_target!(|data: &[u8]| {
@@ -54,7 +55,7 @@ fn read(expected: &mut Expected, frame: &Frame<'_>) -> Result<(), ProtocolError>
             let Ok(Parsed::Frame(again, _)) = parse(&wire, usize::MAX) else {
                 panic!("{method:?} is written as {wire:x?}");
             };
-            // Numbers that are none are not equal to themselves.
+            // Compare debug output, because NaN is not equal to itself.
             let again = Method::parse(again.payload).expect("it was read before");
             assert_eq!(format!("{again:?}"), format!("{method:?}"));
         }

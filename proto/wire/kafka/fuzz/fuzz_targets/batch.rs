@@ -1,6 +1,6 @@
-//! Any bytes are a batch or an error, and so is what it unpacks to.
+//! Fuzzes batch parsing and decompression: arbitrary bytes give a batch or an error, never a panic.
 //!
-//! What a producer may send unpacks to anything.
+//! A producer controls the compressed data, so the decompressed records are arbitrary too.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes are a request or an error; and what is read is written, and read again as the same.
+//! Fuzzes request parsing: arbitrary bytes give a request or an error, and a parsed request survives a write/read round trip.
 
 #![no_main]
 

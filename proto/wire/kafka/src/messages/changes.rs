@@ -1,4 +1,4 @@
-//! Changing topics that are there, and forgetting what groups committed.
+//! Messages that alter existing topics or delete committed offsets.
 
 use super::messages;
 use crate::error::ErrorCode;
@@ -18,7 +18,7 @@ messages! {
 
     TrimmedPartition {
         partition: i32 [0..],
-        /// Records before it go; -1: all.
+        /// Records before this offset are deleted; -1 deletes all.
         offset: i64 [0..],
     }
 
@@ -34,7 +34,7 @@ messages! {
 
     TrimmedPartitionResult {
         partition: i32 [0..],
-        /// The first offset that is left.
+        /// The first remaining offset.
         low_watermark: i64 [0..] or -1,
         error: ErrorCode [0..],
     }
@@ -47,7 +47,7 @@ messages! {
 
     GrownTopic {
         name: String [0..],
-        /// In all.
+        /// The new total number of partitions.
         count: i32 [0..],
         assignments: Option<Vec<PartitionBrokers>> [0..],
     }
@@ -72,9 +72,9 @@ messages! {
         validate_only: bool [0..],
     }
 
-    /// What is not named is as by default from then on.
+    /// Settings that are not listed are reset to their defaults.
     SetResource {
-        /// As in [`ConfigResource`](super::ConfigResource).
+        /// Resource type, as in [`ConfigResource`](super::ConfigResource).
         kind: i8 [0..],
         name: String [0..],
         configs: Vec<SetConfig> [0..],
@@ -91,7 +91,7 @@ messages! {
     }
 
     AlteredResource {
-        /// As in [`ConfigResource`](super::ConfigResource).
+        /// Resource type, as in [`ConfigResource`](super::ConfigResource).
         kind: i8 [0..],
         name: String [0..],
         configs: Vec<AlteredConfig> [0..],
@@ -99,7 +99,7 @@ messages! {
 
     AlteredConfig {
         name: String [0..],
-        /// 0: to that value, 1: to the default, 2 and 3: more or less of a list.
+        /// 0: set, 1: reset to the default, 2: append to a list, 3: remove from a list.
         operation: i8 [0..],
         value: Option<String> [0..],
     }

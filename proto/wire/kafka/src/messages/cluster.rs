@@ -1,4 +1,4 @@
-//! What tools ask about the cluster: its nodes, who leads, what takes room, who may do what.
+//! Cluster administration messages: brokers, partition leaders and epochs, disk usage, reassignments and ACLs.
 
 use super::{OffsetsTopic, messages};
 use crate::error::ErrorCode;
@@ -26,7 +26,7 @@ messages! {
     }
 
     DescribeTopicPartitionsRequest {
-        /// Empty: all.
+        /// Empty selects all topics.
         topics: Vec<TopicName> [0..],
         most: i32 [0..],
         from: Option<Box<Cursor>> [0..],
@@ -102,7 +102,7 @@ messages! {
     }
 
     DescribeLogDirsRequest {
-        /// `None`: all.
+        /// `None` selects all topics.
         topics: Option<Vec<OffsetsTopic>> [0..],
     }
 
@@ -132,7 +132,7 @@ messages! {
 
     ElectLeadersRequest {
         kind: i8 [1..],
-        /// `None`: all that need it.
+        /// `None` selects all partitions that need an election.
         topics: Option<Vec<OffsetsTopic>> [0..],
         timeout_ms: i32 [0..],
     }
@@ -166,7 +166,7 @@ messages! {
 
     ReassignedPartition {
         partition: i32 [0..],
-        /// `None`: what is under way is to end.
+        /// `None` cancels the reassignment in progress.
         replicas: Option<Vec<i32>> [0..],
     }
 
@@ -201,7 +201,7 @@ messages! {
         going: Vec<i32> [0..],
     }
 
-    /// A filter: 1 and `None` mean any.
+    /// An ACL filter. A code of 1 or a string of `None` matches anything.
     DescribeAclsRequest {
         kind: i8 [0..],
         name: Option<String> [0..],

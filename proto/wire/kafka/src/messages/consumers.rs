@@ -1,14 +1,14 @@
-//! Groups whose partitions the broker assigns: KIP-848.
+//! Messages of the KIP-848 consumer group protocol, in which the broker assigns partitions.
 
 use super::messages;
 use crate::error::ErrorCode;
 
 messages! {
-    /// What is `None` is as it was.
+    /// Fields that are `None` are unchanged since the last heartbeat.
     ConsumerGroupHeartbeatRequest {
         group: String [0..],
         member: String [0..],
-        /// 0: it joins; -1: it leaves; -2: it will be back under its instance.
+        /// Member epoch. 0: join; -1: leave; -2: a static member leaves temporarily.
         epoch: i32 [0..],
         instance: Option<String> [0..],
         rack: Option<String> [0..],
@@ -31,7 +31,7 @@ messages! {
         member: Option<String> [0..],
         epoch: i32 [0..],
         interval_ms: i32 [0..],
-        /// `None`: as it was.
+        /// `None` if the assignment is unchanged.
         assignment: Option<Box<Assignment>> [0..],
     }
 
@@ -72,7 +72,7 @@ messages! {
         pattern: Option<String> [0..],
         assignment: NamedAssignment [0..],
         target: NamedAssignment [0..],
-        /// 0: it speaks the classic protocol, 1: this one.
+        /// Member type: 0 for the classic protocol, 1 for KIP-848.
         kind: i8 [1..] or 1,
     }
 

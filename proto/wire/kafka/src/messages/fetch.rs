@@ -1,4 +1,4 @@
-//! Fetching: records go out as they stand in the log, between pieces of the answer that are written here.
+//! Fetch requests and responses. Stored batches are sent without copying, interleaved with the encoded parts of the response.
 
 use bytes::{Bytes, BytesMut};
 
@@ -11,11 +11,11 @@ use crate::frame;
 messages! {
     FetchRequest {
         replica_id: i32 [0..],
-        /// How long an answer may wait for `min_bytes`.
+        /// Maximum time to wait for `min_bytes`.
         max_wait_ms: i32 [0..],
         min_bytes: i32 [0..],
         max_bytes: i32 [3..] or i32::MAX,
-        /// 1: only what is committed.
+        /// 0: read uncommitted, 1: read committed.
         isolation_level: i8 [4..],
         session_id: i32 [7..],
         session_epoch: i32 [7..] or -1,
@@ -44,32 +44,33 @@ messages! {
     }
 }
 
-/// What was found of a topic.
+/// Fetch result for one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchedTopic {
     pub name: String,
     pub partitions: Vec<FetchedPartition>,
 }
 
-/// What was found of a partition.
+/// Fetch result for one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchedPartition {
     pub partition: i32,
     pub error: ErrorCode,
-    /// Where the next record will stand.
+    /// The offset that the next record will get.
     pub high_watermark: i64,
-    /// Where the first record of an open transaction stands, or else the same.
+    /// First offset of the oldest open transaction, or the high watermark if there is none.
     pub last_stable: i64,
     pub log_start: i64,
-    /// Batches, or pieces of them, in order.
+    /// Record batches in order; a batch may span several buffers.
     pub records: Vec<Bytes>,
 }
 
-/// The answer to a fetch: pieces that go out one after the other. It names no aborted transactions: their records are gone.
+/// Encodes a Fetch response as buffers to send in order. It lists no aborted transactions, because their records have been
+/// removed.
 pub fn fetch_answer(version: i16, correlation_id: i32, topics: &[FetchedTopic]) -> Vec<Bytes> {
     let (mut pieces, mut out) = (Vec::new(), Vec::new());
     let writer = &mut frame::begin(&mut out, (&Api::FETCH, version), correlation_id);
-    // It is not held back, there was no error, and we remember no session.
+    // No throttling, no error and no fetch session.
     0_i32.write(writer);
     if version >= 7 {
         ErrorCode::NONE.write(writer);
@@ -104,7 +105,7 @@ fn write_partition(writer: &mut Writer<'_>, partition: &FetchedPartition, pieces
     if writer.version >= 5 {
         partition.log_start.write(writer);
     }
-    // Transactions that were given up, and another replica to read from.
+    // No aborted transactions and no preferred read replica.
     writer.list::<()>(Some(&[]), |_, ()| ());
     if writer.version >= 11 {
         (-1_i32).write(writer);

@@ -1,4 +1,4 @@
-//! Groups of consumers, and how far they have come.
+//! Messages for consumer groups and their committed offsets.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::error::ErrorCode;
 messages! {
     FindCoordinatorRequest {
         key: String [0..=3],
-        /// 0: of a group, 1: of transactions.
+        /// Coordinator type: 0 for a group, 1 for transactions.
         kind: i8 [1..],
         keys: Vec<String> [4..],
     }
@@ -36,12 +36,12 @@ messages! {
         group: String [0..],
         session_timeout_ms: i32 [0..],
         rebalance_timeout_ms: i32 [1..] or -1,
-        /// Empty: it has none yet.
+        /// Member ID; empty on the first join.
         member: String [0..],
-        /// The member's own name, by which it is known when it comes back.
+        /// `group.instance.id` of a static member, which identifies it across restarts.
         instance: Option<String> [5..],
         protocol_type: String [0..],
-        /// Those that the member can do, the best first.
+        /// The member's supported protocols, in order of preference.
         protocols: Vec<GroupProtocol> [0..],
         reason: Option<String> [8..],
     }
@@ -58,10 +58,10 @@ messages! {
         protocol_type: Option<String> [7..],
         protocol: Option<String> [0..],
         leader: String [0..],
-        /// The leader has nothing to hand out.
+        /// Tells the group leader not to compute an assignment.
         skips_assignment: bool [9..],
         member: String [0..],
-        /// For the leader only.
+        /// Sent only to the group leader.
         members: Vec<GroupMember> [0..],
     }
 
@@ -78,7 +78,7 @@ messages! {
         instance: Option<String> [3..],
         protocol_type: Option<String> [5..],
         protocol: Option<String> [5..],
-        /// From the leader only.
+        /// Sent only by the group leader.
         assignments: Vec<MemberAssignment> [0..],
     }
 
@@ -133,7 +133,7 @@ messages! {
 
     OffsetCommitRequest {
         group: String [0..],
-        /// -1: the client is no member, and assigns partitions itself.
+        /// -1 if the client is not a group member and assigns partitions itself.
         generation: i32 [1..] or -1,
         member: String [1..],
         instance: Option<String> [7..],
@@ -170,10 +170,10 @@ messages! {
 
     OffsetFetchRequest {
         group: String [0..=7],
-        /// `None`: all.
+        /// `None` selects all topics.
         topics: Option<Vec<OffsetsTopic>> [0..=7],
         groups: Vec<OffsetsGroup> [8..],
-        /// Offsets of open transactions are waited for.
+        /// Kafka's `require_stable`: the client must retry while an open transaction has pending offsets.
         must_be_stable: bool [7..],
     }
 
@@ -181,7 +181,7 @@ messages! {
         group: String [8..],
         member: Option<String> [9..],
         epoch: i32 [9..] or -1,
-        /// `None`: all.
+        /// `None` selects all topics.
         topics: Option<Vec<OffsetsTopic>> [8..],
     }
 
@@ -210,7 +210,7 @@ messages! {
 
     FoundOffset {
         partition: i32 [0..],
-        /// -1: none was committed.
+        /// -1 if no offset was committed.
         offset: i64 [0..],
         leader_epoch: i32 [5..] or -1,
         metadata: Option<String> [0..],
@@ -247,7 +247,7 @@ messages! {
     }
 
     ListGroupsRequest {
-        /// Empty: all.
+        /// Empty selects all states.
         states: Vec<String> [4..],
         kinds: Vec<String> [5..],
     }

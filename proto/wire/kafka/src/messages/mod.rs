@@ -1,4 +1,4 @@
-//! Messages, as tables: each field with the versions that have it, and what it counts as in the others.
+//! Message definitions. Each field lists the versions that have it, and optionally its default in other versions.
 
 mod changes;
 mod cluster;
@@ -20,7 +20,7 @@ pub use session::*;
 pub use topics::*;
 pub use transactions::*;
 
-/// Declares messages and the structures in them.
+/// Declares messages and their nested structures.
 macro_rules! messages {
     ($($(#[$about:meta])* $name:ident {$(
         $(#[$about_field:meta])* $field:ident: $type:ty [$versions:expr] $(or $default:expr)?,

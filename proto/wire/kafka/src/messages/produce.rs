@@ -1,14 +1,13 @@
-//! Producing: records are read in place.
+//! Produce requests and responses. A request borrows its records from the frame.
 
 use super::messages;
 use crate::codec::{Malformed, Reader};
 use crate::error::ErrorCode;
 
-/// Records to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProduceRequest<'a> {
     pub transactional_id: Option<&'a str>,
-    /// -1: of all replicas that are in sync; 1: of the leader; 0: the client wants no answer.
+    /// -1: wait for all in-sync replicas; 1: wait for the leader; 0: send no response.
     pub acks: i16,
     pub timeout_ms: i32,
     pub topics: Vec<ProduceTopic<'a>>,
@@ -28,7 +27,7 @@ pub struct ProducePartition<'a> {
 
 impl<'a> ProduceRequest<'a> {
     /// # Errors
-    /// It is none.
+    /// The request is malformed.
     pub fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let transactional_id = match reader.version {
             3.. => reader.text()?,
@@ -74,9 +73,9 @@ messages! {
     ProducedPartition {
         partition: i32 [0..],
         error: ErrorCode [0..],
-        /// Of the first record; -1: none was stored.
+        /// Offset of the first record; -1 if nothing was stored.
         offset: i64 [0..] or -1,
-        /// -1: records have the time that their producer gave them.
+        /// -1 if the records keep their producer's timestamps (`CreateTime`).
         append_time_ms: i64 [2..] or -1,
         log_start: i64 [5..] or -1,
         record_errors: Vec<RecordError> [8..],

@@ -1,4 +1,4 @@
-//! What both sides can do, and who the client is.
+//! Connection setup messages: version negotiation, SASL authentication and producer IDs.
 
 use bytes::Bytes;
 
@@ -41,7 +41,7 @@ messages! {
         error: ErrorCode [0..],
         error_message: Option<String> [0..],
         message: Bytes [0..],
-        /// 0: as long as the connection.
+        /// Session lifetime; 0 means that no re-authentication is needed.
         lifetime_ms: i64 [1..],
     }
 
@@ -61,7 +61,7 @@ messages! {
 }
 
 impl ApiVersionsResponse {
-    /// Writes it with features and their levels, in the versions that have tagged fields.
+    /// Writes the response and, in flexible versions, the feature levels as tagged fields.
     pub fn write_with(&self, writer: &mut Writer<'_>, features: &[(&str, i16)]) {
         self.write(writer);
         if !writer.flexible {
@@ -74,12 +74,12 @@ impl ApiVersionsResponse {
         };
         of_list.list(Some(features), |writer, (name, level)| {
             writer.text(Some(name));
-            // The lowest and the highest.
+            // The minimum and maximum level are the same.
             level.write(writer);
             level.write(writer);
             writer.end();
         });
-        // What is supported, the epoch of what is in use, and that: in the place of no fields.
+        // Replace the empty tagged fields with three: supported features, finalized features epoch and finalized features.
         let fields = [&list[..], &1_i64.to_be_bytes(), &list];
         writer.out.pop();
         writer.varint(fields.len() as u32);

@@ -1,15 +1,14 @@
-//! Topics: where they are, what they begin and end with, how they are made and removed. Producing and fetching have files of their
-//! own.
+//! Topic messages: metadata, offset lookup, creation, deletion and configuration. Produce and Fetch have their own modules.
 
 use super::messages;
 use crate::error::ErrorCode;
 
-/// Nobody asked what the client may do, or nobody says.
+/// Value of an authorized-operations field that was not requested or is not reported.
 const NO_OPERATIONS: i32 = i32::MIN;
 
 messages! {
     MetadataRequest {
-        /// `None`: all. In version 0, that is an empty list.
+        /// `None` selects all topics; in version 0, an empty list does.
         topics: Option<Vec<MetadataRequestTopic>> [0..],
         may_create: bool [4..] or true,
         with_cluster_operations: bool [8..=10],
@@ -18,7 +17,7 @@ messages! {
 
     MetadataRequestTopic {
         id: [u8; 16] [10..],
-        /// `None`: the id says which one.
+        /// `None` if the topic is identified by `id`.
         name: Option<String> [0..],
     }
 
@@ -50,7 +49,7 @@ messages! {
     MetadataPartition {
         error: ErrorCode [0..],
         partition: i32 [0..],
-        /// -1: none now.
+        /// -1 if there is currently no leader.
         leader_id: i32 [0..],
         leader_epoch: i32 [7..] or -1,
         replicas: Vec<i32> [0..],
@@ -72,7 +71,8 @@ messages! {
     ListOffsetsPartition {
         partition: i32 [0..],
         leader_epoch: i32 [4..] or -1,
-        /// Milliseconds since the Unix epoch; -1: the end, -2: the beginning, -3: the record with the highest time.
+        /// Milliseconds since the Unix epoch, or -1: latest offset, -2: earliest offset, -3: the record with the highest
+        /// timestamp.
         timestamp_ms: i64 [0..],
     }
 
@@ -102,9 +102,9 @@ messages! {
 
     NewTopic {
         name: String [0..],
-        /// -1: as many as are made by default.
+        /// -1 selects the default partition count.
         partitions: i32 [0..],
-        /// -1: as by default.
+        /// -1 selects the default replication factor.
         replicas: i16 [0..],
         assignments: Vec<NewPartition> [0..],
         configs: Vec<NewConfig> [0..],
@@ -150,7 +150,7 @@ messages! {
     }
 
     DeletedTopic {
-        /// `None`: the id says which one.
+        /// `None` if the topic is identified by `id`.
         name: Option<String> [0..],
         id: [u8; 16] [0..],
     }
@@ -174,10 +174,10 @@ messages! {
     }
 
     ConfigResource {
-        /// 2: a topic, 4: a broker.
+        /// Resource type: 2 for a topic, 4 for a broker.
         kind: i8 [0..],
         name: String [0..],
-        /// `None`: all.
+        /// `None` selects all settings.
         keys: Option<Vec<String>> [0..],
     }
 
@@ -198,11 +198,11 @@ messages! {
         name: String [0..],
         value: Option<String> [0..],
         is_read_only: bool [0..],
-        /// 1: the topic's own, 5: the default.
+        /// 1: set on the topic, 5: the default.
         source: i8 [1..],
         is_sensitive: bool [0..],
         synonyms: Vec<ConfigSynonym> [1..],
-        /// 1: a switch, 2: a text, 3: a number of 32 bits, 5: one of 64, 7: a list.
+        /// Value type. 1: boolean, 2: string, 3: 32-bit integer, 5: 64-bit integer, 7: list.
         kind: i8 [3..],
         documentation: Option<String> [3..],
     }

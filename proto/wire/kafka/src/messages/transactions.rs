@@ -1,4 +1,4 @@
-//! Transactions: what producers tell their coordinator, and what operators ask.
+//! Transaction messages: producers' requests to their coordinator, and administrative queries.
 
 use super::{CommittedTopic, OffsetsTopic, messages};
 use crate::error::ErrorCode;
@@ -38,7 +38,7 @@ messages! {
     EndTxnResponse {
         throttle_ms: i32 [0..],
         error: ErrorCode [0..],
-        /// For the next transaction.
+        /// The producer ID and epoch to use for the next transaction.
         producer_id: i64 [5..] or -1,
         producer_epoch: i16 [5..] or -1,
     }
@@ -119,7 +119,7 @@ messages! {
         last_sequence: i32 [0..],
         last_timestamp_ms: i64 [0..],
         coordinator_epoch: i32 [0..],
-        /// Where its open transaction begins; -1: it has none.
+        /// First offset of the producer's open transaction; -1 if it has none.
         open_offset: i64 [0..],
     }
 
@@ -144,10 +144,10 @@ messages! {
     }
 
     ListTransactionsRequest {
-        /// Empty: all.
+        /// Empty selects all states.
         states: Vec<String> [0..],
         producer_ids: Vec<i64> [0..],
-        /// Only those that have been open for longer.
+        /// Selects only transactions that have been open for longer than this.
         longer_than_ms: i64 [1..] or -1,
     }
 

@@ -1,4 +1,4 @@
-//! Batches of records.
+//! Tests of record batches.
 
 use std::io::Write;
 
@@ -60,7 +60,7 @@ fn build(base_offset: i64, records: &[Own]) -> Vec<u8> {
     batch
 }
 
-/// All records of a batch, as far as they can be read.
+/// Decodes all records of a batch.
 fn read(batch: &Batch<'_>) -> Vec<Own> {
     let mut records = Records::new(batch, 1 << 20).unwrap();
     let mut all = Vec::new();
@@ -82,7 +82,7 @@ fn read(batch: &Batch<'_>) -> Vec<Own> {
     all
 }
 
-/// The batch with its records packed by somebody else.
+/// Returns `batch` with its records replaced by `body` and its compression type set to `kind`.
 fn packed(batch: &[u8], kind: u8, packed: &[u8]) -> Vec<u8> {
     let mut batch = [&batch[..HEADER_BYTES], packed].concat();
     let length = batch.len() as i32 - 12;

@@ -1,4 +1,4 @@
-//! Compared with another codec of the same protocol.
+//! Differential tests against another Kafka codec.
 
 mod batches;
 mod messages;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::error::ErrorCode;
 
-/// A value that differs from the one before, so that a field that is left out or swapped shows.
+/// Generates a distinct value on each call, so that a missing or swapped field is detected.
 pub(crate) trait Sample {
     fn sample(number: &mut i64) -> Self;
 }

@@ -1,6 +1,7 @@
-//! Any bytes are packets, the beginning of one, or an error; and they are the same however they are cut.
+//! Fuzzes packet parsing: arbitrary bytes give packets, an incomplete packet or an error, and the result does not depend on how
+//! the input is split.
 //!
-//! The first byte of the input chooses the version and the longest packet, the rest is what a client sent.
+//! The first input byte selects the version and the maximum packet size; the rest is the client's data.
 
 #![no_main]
 
@@ -8,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 use wire_mqtt::encode::{self, Head};
 use wire_mqtt::{Packet, Parsed, Properties, ProtocolError, Publish, Version, parse};
 
-/// Prefixes of one packet that are tried at most.
+/// Maximum number of prefixes tested per packet.
 const MAX_CUTS: usize = 64;
 
 type Outcome<'a> = Result<Parsed<'a>, ProtocolError>;
@@ -54,7 +55,7 @@ fn only_user_properties(properties: &Properties<'_>) -> bool {
         .all(|property| matches!(property, wire_mqtt::Property::User(..)))
 }
 
-/// A prefix is incomplete, or the same error as the whole.
+/// Asserts that each prefix is incomplete or gives the same error as the full input.
 fn agrees_with_prefixes(data: &[u8], whole: &Outcome<'_>, version: Option<Version>, max_packet_bytes: usize) {
     let end = match whole {
         Ok(Parsed::Packet(_, used)) => *used,
@@ -73,7 +74,7 @@ fn agrees_with_prefixes(data: &[u8], whole: &Outcome<'_>, version: Option<Versio
     }
 }
 
-/// A message that is written again is the same message.
+/// Asserts that a PUBLISH survives an encode/parse round trip.
 fn parses_again(message: &Publish<'_>, version: Version) {
     let mut properties = Vec::new();
     if message.topic_alias > 0 {

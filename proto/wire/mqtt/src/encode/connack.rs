@@ -1,22 +1,22 @@
-//! CONNACK, with all that a server may tell at once.
+//! Encodes CONNACK and its properties.
 
 use super::{field_with_id, four_bytes, packet, reason_and_reference, two_bytes, with_length};
 use crate::property::id;
 use crate::{ReasonCode, Version};
 
-/// What a CONNACK tells a client of 5.0; 3.x gets none of it. The default says nothing.
+/// CONNACK properties, sent only to 5.0 clients. The default value encodes no properties.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ConnAck<'a> {
     pub session_expiry_s: Option<u32>,
     pub receive_maximum: Option<u16>,
-    /// 0 or 1; `None`: 2.
+    /// 0 or 1; `None` means that QoS 2 is supported.
     pub maximum_qos: Option<u8>,
     pub retain_available: Option<bool>,
     pub max_packet_bytes: Option<u32>,
     pub assigned_client_id: Option<&'a str>,
-    /// 0: no aliases, and nothing is written.
+    /// Omitted if 0, which disallows topic aliases.
     pub topic_alias_maximum: u16,
-    /// Empty: nothing is written.
+    /// Omitted if empty.
     pub reason: &'a str,
     pub server_keep_alive_s: Option<u16>,
     pub response_information: Option<&'a str>,
@@ -25,7 +25,7 @@ pub struct ConnAck<'a> {
     pub authentication_data: Option<&'a [u8]>,
 }
 
-/// A client of 3.x gets the return code that fits `code` best.
+/// For 3.x, `code` is mapped to the closest return code.
 pub fn connack(
     out: &mut Vec<u8>,
     version: Version,
@@ -44,7 +44,7 @@ pub fn connack(
     });
 }
 
-/// In the order of mosquitto, whose tests compare bytes.
+/// Writes the properties in mosquitto's order, because its tests compare bytes.
 fn connack_properties(out: &mut Vec<u8>, properties: &ConnAck<'_>) {
     if let Some(seconds) = properties.server_keep_alive_s {
         two_bytes(out, id::SERVER_KEEP_ALIVE, seconds);

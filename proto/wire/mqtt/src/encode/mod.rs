@@ -1,6 +1,7 @@
-//! Messages and answers in, bytes out. Everything is appended to `out`.
+//! Encodes server packets. All functions append to `out`.
 //!
-//! A text or binary field has at most 65,535 bytes ([`MAX_FIELD_BYTES`]), and a packet 256 MiB behind its length.
+//! A string or binary field holds at most 65,535 bytes ([`MAX_FIELD_BYTES`]), and a packet's remaining length is at most 256
+//! MiB.
 
 mod connack;
 
@@ -9,10 +10,10 @@ pub use connack::{ConnAck, connack};
 use crate::property::id;
 use crate::{Property, QoS, ReasonCode, Version};
 
-/// The longest topic, text or binary data that a packet can carry.
+/// Maximum length of a topic, string or binary field.
 pub const MAX_FIELD_BYTES: usize = u16::MAX as usize;
 
-/// What stands before the properties of a PUBLISH.
+/// The fields of a PUBLISH that precede its properties.
 #[derive(Clone, Copy, Debug)]
 pub struct Head<'a> {
     pub dup: bool,
@@ -23,9 +24,8 @@ pub struct Head<'a> {
     pub id: u16,
 }
 
-/// Everything of a PUBLISH before the payload. `properties`: encoded ones, without their length (5.0 only, ignored for
-/// 3.x). Returns where, counted from the end of what was in `out` before, the packet id stands (0 for QoS 0), so that
-/// one image serves many recipients.
+/// Encodes a PUBLISH up to its payload. `properties` are already encoded, without their length, and are ignored for 3.x. Returns
+/// the offset of the packet ID within the packet (0 for QoS 0), so that one encoding can be patched for each recipient.
 #[inline]
 pub fn publish_head(
     out: &mut Vec<u8>,
@@ -52,7 +52,7 @@ pub fn publish_head(
     id_at
 }
 
-/// Bytes of a whole PUBLISH.
+/// Size of a complete PUBLISH on the wire.
 pub fn publish_len(
     version: Version,
     qos: QoS,
@@ -80,7 +80,7 @@ fn publish_body_len(
     2 + topic_len + id_len + properties_len + payload_len
 }
 
-/// One property of a message. Nothing is written if it has a text or data that no packet can carry.
+/// Encodes a message property. Writes nothing if a value exceeds [`MAX_FIELD_BYTES`].
 pub fn property(out: &mut Vec<u8>, property: &Property<'_>) {
     match *property {
         Property::PayloadIsText(is_text) => out.extend_from_slice(&[id::PAYLOAD_FORMAT, u8::from(is_text)]),
@@ -98,18 +98,18 @@ pub fn property(out: &mut Vec<u8>, property: &Property<'_>) {
     }
 }
 
-/// The property that names a subscription which a message is sent for; not 0.
+/// Encodes a Subscription Identifier property; `id` must not be 0.
 pub fn subscription_id(out: &mut Vec<u8>, id: u32) {
     out.push(id::SUBSCRIPTION_ID);
     var_int(out, id as usize);
 }
 
-/// The property that stands for a topic, or gives it an alias; not 0.
+/// Encodes a Topic Alias property; `alias` must not be 0.
 pub fn topic_alias(out: &mut Vec<u8>, alias: u16) {
     two_bytes(out, id::TOPIC_ALIAS, alias);
 }
 
-/// A client of 3.x hears no code, here and in the next three.
+/// `code` is omitted for 3.x, as in PUBREC, PUBREL and PUBCOMP.
 pub fn puback(out: &mut Vec<u8>, version: Version, id: u16, code: ReasonCode) {
     ack(out, 0x40, version, id, code);
 }
@@ -136,7 +136,7 @@ fn ack(out: &mut Vec<u8>, first: u8, version: Version, id: u16, code: ReasonCode
     }
 }
 
-/// A client of 3.x hears 0x80 for every failure.
+/// For 3.x, every failure code becomes 0x80.
 pub fn suback(out: &mut Vec<u8>, version: Version, id: u16, codes: &[ReasonCode]) {
     packet(out, 0x90, |out| {
         out.extend_from_slice(&id.to_be_bytes());
@@ -153,7 +153,7 @@ pub fn suback(out: &mut Vec<u8>, version: Version, id: u16, codes: &[ReasonCode]
     });
 }
 
-/// A client of 3.x hears no codes.
+/// `codes` are omitted for 3.x.
 pub fn unsuback(out: &mut Vec<u8>, version: Version, id: u16, codes: &[ReasonCode]) {
     packet(out, 0xb0, |out| {
         out.extend_from_slice(&id.to_be_bytes());
@@ -168,7 +168,7 @@ pub fn pingresp(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xd0, 0]);
 }
 
-/// 5.0 only: to clients of 3.x the server says nothing before it closes.
+/// 5.0 only: a 3.x server closes the connection without a DISCONNECT.
 pub fn disconnect(out: &mut Vec<u8>, code: ReasonCode, reason: &str, server_reference: Option<&str>) {
     packet(out, 0xe0, |out| {
         out.push(code as u8);
@@ -205,8 +205,8 @@ fn packet(out: &mut Vec<u8>, first: u8, write: impl FnOnce(&mut Vec<u8>)) {
     with_length(out, write);
 }
 
-/// What `write` appends, with its length before it. Only for what is short: it is moved if its length needs more than
-/// one byte.
+/// Prefixes the output of `write` with its length as a variable byte integer. Use it only for short data, because the bytes are
+/// moved to make room.
 fn with_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     write(out);
@@ -226,7 +226,7 @@ fn four_bytes(out: &mut Vec<u8>, id: u8, value: u32) {
     out.extend_from_slice(&value.to_be_bytes());
 }
 
-/// Nothing if it is too long.
+/// Encodes a string or binary property, or nothing if it exceeds [`MAX_FIELD_BYTES`].
 fn field_with_id(out: &mut Vec<u8>, id: u8, bytes: &[u8]) {
     if bytes.len() <= MAX_FIELD_BYTES {
         out.push(id);

@@ -1,4 +1,4 @@
-//! CONNECT, which says what all later packets look like.
+//! Parses CONNECT, which fixes the protocol version of all later packets.
 
 use crate::property::{Allowed, Field, id, properties};
 use crate::read::Reader;
@@ -12,7 +12,7 @@ const WILL_RETAIN: u8 = 0b0010_0000;
 const PASSWORD: u8 = 0b0100_0000;
 const USERNAME: u8 = 0b1000_0000;
 
-/// Set in the protocol level by bridges of mosquitto.
+/// Bit that mosquitto bridges set in the protocol level.
 const BRIDGE: u8 = 0x80;
 
 pub(super) fn connect(first: u8, body: &[u8]) -> Result<Connect<'_>, ProtocolError> {
@@ -89,7 +89,7 @@ fn with_version(
     if flags & WILL != 0 {
         connect.will = Some(will(flags, &mut reader, version)?);
     }
-    // In 3.1 the length of the packet decides whether they are there, not the flags.
+    // In 3.1 the user name and password may be missing although their flags are set: the packet length decides.
     let is_there = |reader: &Reader<'_>| version != Version::V3_1 || !reader.is_empty();
     if flags & USERNAME != 0 && is_there(&reader) {
         connect.username = Some(reader.text()?);

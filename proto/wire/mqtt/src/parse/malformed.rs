@@ -1,10 +1,10 @@
-//! Tests: each kind of broken packet, with its reason code.
+//! Tests the reason code of each kind of invalid packet.
 
 use crate::ReasonCode::{self, *};
 use crate::Version::{self, *};
 use crate::{Parsed, parse};
 
-/// `"30 02 0000"` as bytes.
+/// Converts hex such as `"30 02 0000"` to bytes.
 fn bytes(hex: &str) -> Vec<u8> {
     let digits: Vec<u8> = hex.bytes().filter(|byte| *byte != b' ').collect();
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();

@@ -1,4 +1,4 @@
-//! Bytes in, packets out.
+//! Parses client packets.
 
 mod connect;
 #[cfg(test)]
@@ -10,19 +10,19 @@ use crate::property::{Allowed, Field, id, ignore, properties};
 use crate::read::{Reader, var_int};
 use crate::{Ack, Auth, Disconnect, Packet, ProtocolError, ReasonCode, Version};
 
-/// What the start of a buffer holds.
+/// Result of parsing the start of a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed<'a> {
-    /// A whole packet, and how many bytes it took.
+    /// A complete packet and its size on the wire.
     Packet(Packet<'a>, usize),
-    /// A valid beginning.
+    /// A valid prefix of a packet.
     Incomplete {
-        /// The length of the whole packet; 0 while that is unknown.
+        /// Size of the complete packet; 0 if not yet known.
         total: usize,
     },
 }
 
-/// The kinds of packets, as the first half of their first byte.
+/// Packet types: the high four bits of the first byte.
 mod kind {
     pub const CONNECT: u8 = 1;
     pub const PUBLISH: u8 = 3;
@@ -37,13 +37,13 @@ mod kind {
     pub const AUTH: u8 = 15;
 }
 
-/// Parses the first packet of `data`. Nothing is kept between calls, and nothing is allocated.
+/// Parses the first packet of `data`, without keeping state or allocating.
 ///
-/// `version` is what CONNECT asked for. Before CONNECT it is `None`, and any other packet is a protocol error.
+/// `version` is the connection's protocol version. It is `None` before CONNECT, when any other packet is a protocol error.
 ///
 /// # Errors
-/// What the first byte and the length tell is an error before the rest of the packet is there, also that it is longer
-/// than `max_packet_bytes`.
+/// The packet is invalid. Errors in the fixed header, including a size above `max_packet_bytes`, are reported without waiting
+/// for the body.
 #[inline]
 pub fn parse(
     data: &[u8],
@@ -78,7 +78,7 @@ pub fn parse(
     Ok(Parsed::Packet(packet, total))
 }
 
-/// Whether a client may send such a packet now, and with these flags.
+/// Checks that the packet type is allowed at this point and that its flags are valid.
 #[inline]
 fn check_first(first: u8, version: Option<Version>) -> Result<(), ProtocolError> {
     if version.is_some() && first >> 4 == kind::PUBLISH {
@@ -89,7 +89,7 @@ fn check_first(first: u8, version: Option<Version>) -> Result<(), ProtocolError>
 
 fn check_other_first(first: u8, version: Option<Version>) -> Result<(), ProtocolError> {
     let flags = match (first >> 4, version) {
-        // Which flags are right depends on the version, which stands behind them.
+        // The valid flags depend on the version, which comes later in the packet.
         (kind::CONNECT, None) => return Ok(()),
         (_, None) => return Err(ProtocolError::protocol("the first packet is not a CONNECT")),
         (kind::CONNECT, Some(_)) => return Err(ProtocolError::protocol("duplicate CONNECT")),
@@ -98,7 +98,7 @@ fn check_other_first(first: u8, version: Option<Version>) -> Result<(), Protocol
         (kind::AUTH, Some(Version::V5)) => 0,
         _ => return Err(ProtocolError::protocol("packet type is not valid from a client")),
     };
-    // In 3.1 they are a QoS and a DUP flag, or mean nothing.
+    // In 3.1 these bits are a QoS and a DUP flag, or are unused.
     if first & 0x0f != flags && version != Some(Version::V3_1) {
         return Err(ProtocolError::malformed("invalid fixed header flags"));
     }
@@ -117,12 +117,12 @@ fn any_other(first: u8, body: &[u8], version: Version) -> Result<Packet<'_>, Pro
         kind::UNSUBSCRIBE => Packet::Unsubscribe(subscribe::unsubscribe(reader, version)?),
         kind::DISCONNECT => Packet::Disconnect(disconnect(reader, version)?),
         kind::AUTH => Packet::Auth(auth(reader)?),
-        // `check_first` let nothing else pass.
+        // `check_first_byte` has refused all other types.
         _ => reader.end().map(|()| Packet::PingReq)?,
     })
 }
 
-/// What PUBACK and PUBREC may say.
+/// Reason codes valid in PUBACK and PUBREC.
 const RECEIVED: &[ReasonCode] = &[
     ReasonCode::SUCCESS,
     ReasonCode::NO_MATCHING_SUBSCRIBERS,
@@ -135,7 +135,7 @@ const RECEIVED: &[ReasonCode] = &[
     ReasonCode::PAYLOAD_FORMAT_INVALID,
 ];
 
-/// What PUBREL and PUBCOMP may say.
+/// Reason codes valid in PUBREL and PUBCOMP.
 const RELEASED: &[ReasonCode] = &[ReasonCode::SUCCESS, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND];
 
 const REASONED: Allowed = Allowed::new(&[id::REASON]);
@@ -171,7 +171,7 @@ fn disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>
         reason: "",
     };
     if version == Version::V5 && !reader.is_empty() {
-        // Codes that only servers should send pass: all of them say that the will is due.
+        // Server-only codes are accepted: like other nonzero codes, they trigger the will.
         disconnect.code = reason_code(reader.u8()?)?;
         if !reader.is_empty() {
             properties(&mut reader, ALLOWED, |field| {
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn habits_of_3_1() {
-        // Flags in the first byte, the reserved flag, and a user name that is announced and missing.
+        // 3.1 tolerates fixed header flags, the reserved flag, and a user name flag without a user name.
         let Packet::Connect(connect) = only(b"\x14\x0f\x00\x06MQIsdp\x03\x83\x00\x0a\x00\x01p", None) else {
             panic!()
         };
@@ -245,7 +245,7 @@ mod tests {
             (connect.version, connect.client_id, connect.username),
             (Version::V3_1, "p", None)
         );
-        // A PUBREL that is sent again.
+        // A retransmitted PUBREL, with the DUP flag.
         let pubrel = only(b"\x6a\x02\x00\x01", Some(Version::V3_1));
         assert!(matches!(pubrel, Packet::PubRel(Ack { id: 1, .. })));
     }
@@ -313,7 +313,7 @@ mod tests {
         b"\xe0\x07\x00\x05\x11\x00\x00\x00\x01",
     ];
 
-    /// Bytes that look like packets, with some of them changed.
+    /// Generates valid packets with up to three bytes changed.
     fn nearly_packets() -> impl Strategy<Value = Vec<u8>> {
         let changes = proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4);
         (prop::sample::select(&SAMPLES[..]), changes).prop_map(|(sample, changes)| {

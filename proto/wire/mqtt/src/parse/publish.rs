@@ -1,4 +1,4 @@
-//! PUBLISH, the packet that must be parsed fast.
+//! Parses PUBLISH; this is the hot path.
 
 use crate::property::{Allowed, Field, id, properties};
 use crate::read::Reader;
@@ -46,7 +46,7 @@ pub(super) fn publish(first: u8, body: &[u8], version: Version) -> Result<Publis
     })
 }
 
-/// And the topic alias, or 0.
+/// Returns the properties and the topic alias (0 if absent).
 #[inline]
 fn message_properties<'a>(reader: &mut Reader<'a>) -> Result<(Properties<'a>, u16), ProtocolError> {
     if reader.rest().first() == Some(&0) {

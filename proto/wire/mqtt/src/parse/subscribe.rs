@@ -1,4 +1,4 @@
-//! SUBSCRIBE and UNSUBSCRIBE.
+//! Parses SUBSCRIBE and UNSUBSCRIBE.
 
 use crate::property::{Allowed, Field, id, ignore, properties};
 use crate::read::Reader;
@@ -9,7 +9,7 @@ use crate::{
 
 const NO_FILTER: ProtocolError = ProtocolError::protocol("at least one topic filter is required");
 
-/// The text names no code for an id of 0; here other brokers call the packet malformed.
+/// The specification names no reason code for packet ID 0. In these packets, other brokers report it as malformed.
 fn packet_id(reader: &mut Reader<'_>) -> Result<u16, ProtocolError> {
     let id = reader.packet_id();
     id.map_err(|error| ProtocolError::malformed(error.what))
@@ -73,7 +73,7 @@ pub(super) fn unsubscribe(
     Ok(Unsubscribe { id, user, filters })
 }
 
-/// One filter with its options, of which 3.x has the QoS alone.
+/// Reads a filter and its subscription options. In 3.x the only option is the QoS.
 fn filter<'a>(reader: &mut Reader<'a>, version: Version) -> Result<Filter<'a>, ProtocolError> {
     let filter = reader.text()?;
     let options = reader.u8()?;
@@ -104,16 +104,16 @@ fn filter<'a>(reader: &mut Reader<'a>, version: Version) -> Result<Filter<'a>, P
 }
 
 impl<'a> Subscribe<'a> {
-    /// At least one.
+    /// Iterates over the filters; there is at least one.
     pub fn filters(&self) -> impl Iterator<Item = Filter<'a>> + use<'a> {
         let mut reader = Reader::new(self.filters);
-        // They were checked; what 3.x does not have is 0, and means the same in 5.0.
+        // Already validated. Options that 3.x lacks are 0, which means the same in 5.0.
         std::iter::from_fn(move || filter(&mut reader, Version::V5).ok())
     }
 }
 
 impl<'a> Unsubscribe<'a> {
-    /// At least one.
+    /// Iterates over the filters; there is at least one.
     pub fn filters(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let mut reader = Reader::new(self.filters);
         std::iter::from_fn(move || reader.text().ok())

@@ -1,4 +1,4 @@
-//! Packets of this codec as those of the oracle.
+//! Converts this codec's packets to those of the reference codec (the oracle).
 
 use std::sync::Arc;
 
@@ -101,7 +101,7 @@ pub fn connect_v3(ours: &Connect<'_>) -> v3::Connect {
     }
 }
 
-/// Encodes what was parsed.
+/// Re-encodes a parsed PUBLISH.
 pub fn publish(out: &mut Vec<u8>, version: Version, publish: &Publish<'_>) {
     let mut properties = Vec::new();
     if publish.topic_alias > 0 {

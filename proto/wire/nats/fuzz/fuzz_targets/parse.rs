@@ -1,13 +1,14 @@
-//! Any bytes are commands, the beginning of one, or an error; and they are the same however they are cut.
+//! Fuzzes command parsing: arbitrary bytes give commands, an incomplete command or an error, and the result does not depend on
+//! how the input is split.
 //!
-//! The first byte of the input chooses the limits, the rest is what a client sent.
+//! The first input byte selects the limits; the rest is the client's data.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use wire_nats::{Command, Limits, Parsed, ProtocolError, Publish, parse};
 
-/// Prefixes of one command that are tried at most.
+/// Maximum number of prefixes tested per command.
 const MAX_CUTS: usize = 64;
 
 type Outcome<'a> = Result<Parsed<'a>, ProtocolError>;
@@ -36,7 +37,7 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// A prefix is incomplete, the same command, or an error where the whole is one.
+/// Asserts that each prefix is incomplete, or is an error only if the full input is.
 fn agrees_with_prefixes(data: &[u8], whole: &Outcome<'_>, limits: &Limits) {
     let end = match whole {
         Ok(Parsed::Command(_, used)) => *used,
@@ -56,7 +57,7 @@ fn agrees_with_prefixes(data: &[u8], whole: &Outcome<'_>, limits: &Limits) {
     }
 }
 
-/// A message written in canonical form is the same message.
+/// Asserts that a publish survives being written in canonical form and parsed again.
 fn parses_again(message: &Publish<'_>, limits: &Limits) {
     let mut wire = if message.has_header {
         b"HPUB ".to_vec()

@@ -1,7 +1,7 @@
-//! Any bytes are frames, the beginning of one, or an error; and they are the same however they are cut.
+//! Fuzzes frame parsing: arbitrary bytes give frames, an incomplete frame or an error, and the result does not depend on how the
+//! input is split.
 //!
-//! The first byte of the input chooses the version and the limits, the second how much comes at a time, the rest is what
-//! a client sent.
+//! The first input byte selects the version and limits, and the second the read size; the rest is the client's data.
 
 #![no_main]
 
@@ -33,7 +33,7 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(conversation(wire, version, limits, usize::from(*step) + 1), whole);
 });
 
-/// All that the connection says, and how it ends, when `step` bytes come at a time.
+/// Feeds `wire` to a parser `step` bytes at a time, and returns each frame and any final error as text.
 fn conversation(wire: &[u8], version: Option<Version>, limits: Limits, step: usize) -> Vec<String> {
     let mut parser = Parser::new(limits);
     let mut agreed = version;
@@ -72,8 +72,8 @@ fn conversation(wire: &[u8], version: Option<Version>, limits: Limits, step: usi
     }
 }
 
-/// Headers that are written again are the same headers. In older versions a carriage return at the end of a value is taken
-/// for one of the line end.
+/// Asserts that headers survive an encode/parse round trip. Only for 1.2: older versions treat a carriage return at the end of a
+/// value as part of the line end.
 fn reads_again(frame: &Frame<'_>) {
     let version = Version::V1_2;
     let headers: Vec<_> = frame.message_headers().collect();

@@ -1,6 +1,6 @@
-//! Any text is a selector or an error with a place in the text, and a selector comes to a result for any headers.
+//! Fuzzes selectors: any text gives a selector or an error whose position is within the text, and evaluation never panics.
 //!
-//! The first line is the value of every header but `none`, the rest is the selector.
+//! The first line is the value of every header except `none`, which is missing. The rest is the selector.
 
 #![no_main]
 
@@ -17,7 +17,7 @@ fuzz_target!(|data: &str| {
     };
     match selects(text) {
         Ok(is_selected) => {
-            // What is selected is not selected by the opposite; one more level may be one too many.
+            // A selector and its negation never both match. The negation may exceed the nesting limit.
             let is_opposite_selected = selects(&format!("NOT ({text})")).unwrap_or(false);
             assert!(!(is_selected && is_opposite_selected));
         }

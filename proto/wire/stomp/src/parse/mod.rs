@@ -1,4 +1,4 @@
-//! Bytes in, frames out.
+//! Incremental parser of client frames.
 
 #[cfg(test)]
 mod tests;
@@ -7,24 +7,23 @@ use crate::escape::is_escaped_well;
 use crate::frame::Headers;
 use crate::{Command, Frame, ProtocolError, Version};
 
-/// Bounds that the parser enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Of a whole frame, from its command to its NUL.
+    /// Maximum frame size, from the command to the NUL.
     pub max_frame_bytes: usize,
-    /// Of one header with its name, without its line end.
+    /// Maximum length of a header line, without its line end.
     pub max_line_bytes: usize,
     pub max_headers: usize,
 }
 
-/// What the start of a buffer holds.
+/// Result of parsing the start of a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed<'a> {
-    /// A whole frame, and how many bytes it took.
+    /// A complete frame and its size on the wire.
     Frame(Frame<'a>, usize),
-    /// So many bytes between frames: heart-beats, or line ends that belong to the frame before.
+    /// Number of bytes to skip between frames: heart-beats, or line ends trailing the previous frame.
     Blank(usize),
-    /// A valid beginning. At least `total` bytes are needed in all before parsing again makes sense.
+    /// A valid prefix of a frame. Parse again once the buffer holds at least `total` bytes.
     Incomplete { total: usize },
 }
 
@@ -36,29 +35,29 @@ pub struct Parser {
     begun: Begun,
 }
 
-/// What is known of a frame that is not there as a whole.
+/// Progress in parsing an incomplete frame.
 #[derive(Debug)]
 struct Begun {
-    /// So many bytes hold no end of what is being read.
+    /// Number of bytes already scanned for a terminator; scanning resumes here.
     seen: usize,
-    /// Where the line that is being read begins.
+    /// Start of the current line.
     line: usize,
     command: Command,
     /// 0 while the command is being read.
     headers_start: usize,
     headers_end: usize,
-    /// So many were read.
+    /// Number of headers read so far.
     headers: usize,
     content_length: Option<usize>,
     /// 0 while the headers are being read.
     body_start: usize,
 }
 
-/// The longest command, with a carriage return.
+/// Length of the longest command, including a carriage return.
 const MAX_COMMAND_BYTES: usize = "UNSUBSCRIBE\r".len();
 
 impl Parser {
-    /// For a connection that has not said anything: the first frame must be a CONNECT.
+    /// Creates the parser for a new connection, whose first frame must be a CONNECT.
     pub fn new(limits: Limits) -> Self {
         Self {
             version: None,
@@ -67,19 +66,19 @@ impl Parser {
         }
     }
 
-    /// Once the client is let in: the version that CONNECT agreed on, and the limits from now on.
+    /// Switches to the negotiated version and new limits once the CONNECT is accepted.
     pub fn connected(&mut self, version: Version, limits: Limits) {
         self.version = Some(version);
         self.limits = limits;
     }
 
-    /// Parses the first frame of `data`, and allocates nothing.
+    /// Parses the first frame of `data`, without allocating.
     ///
-    /// After `Incomplete`, `data` must begin with the same bytes again. They are not searched again, so a frame may come in
-    /// as many pieces as it likes.
+    /// After `Incomplete`, the next call's `data` must start with the same bytes. They are not rescanned, so the cost is linear
+    /// however the frame is split.
     ///
     /// # Errors
-    /// As soon as no continuation of `data` could be accepted. There is no way to go on after one.
+    /// Fails as soon as no continuation of `data` could be valid. The parser cannot be used afterwards.
     pub fn parse<'a>(&mut self, data: &'a [u8]) -> Result<Parsed<'a>, ProtocolError> {
         if self.begun.seen == 0 {
             match blank_len(data) {
@@ -93,7 +92,7 @@ impl Parser {
             }
         }
         let max_bytes = self.limits.max_frame_bytes;
-        // What can't belong to the frame is not looked at, so an error does not depend on how much came at once.
+        // Ignore bytes beyond the size limit, so that the error does not depend on how the input was split.
         let total = self.total(&data[..data.len().min(max_bytes)])?;
         if total > max_bytes {
             return Err(ProtocolError::FrameTooLong { max_bytes });
@@ -105,7 +104,7 @@ impl Parser {
         Ok(Parsed::Frame(frame, total))
     }
 
-    /// The length of the frame that `data` begins with, or more than there is while that is unknown.
+    /// Returns the size of the first frame in `data`, or a value above `data.len()` while that is unknown.
     fn total(&mut self, data: &[u8]) -> Result<usize, ProtocolError> {
         while self.begun.body_start == 0 {
             let from = self.begun.seen;
@@ -145,7 +144,7 @@ impl Parser {
         Ok(())
     }
 
-    /// Takes a whole line, behind which `next` begins.
+    /// Processes a complete line; `next` is the start of the following line.
     fn line(&mut self, line: &[u8], next: usize) -> Result<(), ProtocolError> {
         if self.begun.headers_start == 0 {
             self.begun.command = self.command(line)?;
@@ -184,7 +183,7 @@ impl Parser {
         if colon == 0 {
             return broken("has no name");
         }
-        // Without a way out of the loop, the compiler compares many bytes at a time.
+        // Without an early exit, the compiler can vectorize this loop.
         let is_odd = line.iter().fold(false, |is_odd, byte| {
             is_odd | !byte.is_ascii() | matches!(byte, b'\\' | b'\r')
         });
@@ -197,7 +196,7 @@ impl Parser {
         Ok(())
     }
 
-    /// What is wrong with the text of a header in this version.
+    /// Validates a header line's UTF-8 and escape sequences for the connection's version.
     #[cold]
     fn check_text(&self, line: &[u8]) -> Result<(), &'static str> {
         if std::str::from_utf8(line).is_err() {
@@ -227,7 +226,7 @@ impl Begun {
         body_start: 0,
     };
 
-    /// `data` is the whole frame.
+    /// Builds the frame; `data` must be exactly the complete frame.
     fn frame(self, data: &[u8], version: Option<Version>) -> Result<Frame<'_>, ProtocolError> {
         let (body, end) = data[self.body_start..].split_at(data.len() - 1 - self.body_start);
         if end != [0] {
@@ -235,7 +234,7 @@ impl Begun {
                 content_length: body.len(),
             });
         }
-        // Each line was found to be UTF-8.
+        // Each line was already validated as UTF-8.
         let headers = std::str::from_utf8(&data[self.headers_start..self.headers_end]).unwrap_or_default();
         Ok(Frame {
             command: self.command,
@@ -256,7 +255,7 @@ fn content_length(value: &[u8]) -> Result<usize, ProtocolError> {
             String::from_utf8_lossy(value).into_owned(),
         ));
     }
-    // More than can be counted is too long for any limit.
+    // Saturate on overflow: such a length exceeds any limit.
     let append = |number: usize, digit: &u8| {
         number
             .saturating_mul(10)
@@ -265,8 +264,7 @@ fn content_length(value: &[u8]) -> Result<usize, ProtocolError> {
     Ok(digits.iter().fold(0, append))
 }
 
-/// The bytes before the next frame. Besides line ends they may be NULs, which some clients send behind the one that ends
-/// a frame.
+/// Counts the filler bytes before the next frame: line ends, and the extra NULs that some clients send after a frame.
 fn blank_len(data: &[u8]) -> usize {
     let mut len = 0;
     loop {

@@ -1,4 +1,4 @@
-//! Tests: frames as clients write them, each kind of broken one, and all of them in pieces.
+//! Parser tests: valid client frames, each kind of violation, and input split at arbitrary points.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -257,7 +257,7 @@ fn no_byte_is_searched_twice() {
     let mut parser = parser(Some(Version::V1_2));
     let mut data = b"SEND\nkind:a".to_vec();
     assert_eq!(parser.parse(&data), Ok(Parsed::Incomplete { total: 12 }));
-    // It would see these ends if it looked again.
+    // The parser would find these terminators if it rescanned old bytes.
     data[8] = b'\n';
     data.extend_from_slice(b"\n\nbody");
     assert_eq!(parser.parse(&data), Ok(Parsed::Incomplete { total: 18 }));
@@ -269,7 +269,8 @@ fn no_byte_is_searched_twice() {
     assert_eq!(frame.body, b"b\0dy");
 }
 
-/// All that a connection says, and how it ends, as its front would see it. `cuts`: how many bytes come at a time.
+/// Parses `wire` as the frontend would, and returns each frame and any final error as text. `read_sizes` gives the size of each
+/// read, cyclically.
 fn conversation(wire: &[u8], version: Option<Version>, cuts: &[usize]) -> Vec<String> {
     let mut parser = parser(version);
     let mut cuts = cuts.iter().cycle();
@@ -368,7 +369,7 @@ proptest! {
         let read: Vec<_> = headers(&frame).split_off(2);
         match version {
             Version::V1_2 => prop_assert_eq!(read, written),
-            // Without a sequence for it, a carriage return at the end of a value is one of the line end.
+            // 1.1 cannot escape a carriage return, so one at the end of a value is read as part of the line end.
             Version::V1_1 => {
                 let strip = |(name, value): (String, String)| (name, value.strip_suffix('\r').unwrap_or(&value).to_owned());
                 prop_assert_eq!(read, written.into_iter().map(strip).collect::<Vec<_>>());

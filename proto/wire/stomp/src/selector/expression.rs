@@ -1,13 +1,13 @@
-//! A selector as a tree, and what it comes to.
+//! The selector syntax tree and its evaluation.
 
 use super::pattern::Pattern;
 use super::value::{Arithmetic, Comparison, Value, compare};
 
-/// The headers of a message.
+/// Looks up a message header by name.
 pub(super) type Headers<'f, 'h> = &'f dyn Fn(&str) -> Option<&'h str>;
 
-/// What is written without parentheses, as `a AND b AND c`, is one list: so the depth of the tree is that of the
-/// parentheses.
+/// A syntax tree node. A chain such as `a AND b AND c` is one flat list, so the tree's depth is bounded by the selector's
+/// nesting depth.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Expression {
     Header(String),
@@ -36,7 +36,7 @@ pub(super) enum Operator {
 }
 
 impl Operator {
-    /// `None`: unknown.
+    /// Applies the operator to a comparison result; `None` is unknown.
     fn holds(self, comparison: Comparison) -> Option<bool> {
         match (self, comparison) {
             (Self::Equal, Comparison::Different) => Some(false),
@@ -54,10 +54,10 @@ impl Operator {
     }
 }
 
-/// What an expression can come to.
+/// The static type of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Whatever is asked for.
+    /// A header value, which converts to any required type.
     Header,
     Text,
     Number,
@@ -74,7 +74,7 @@ impl Expression {
         }
     }
 
-    /// `None`: unknown.
+    /// Evaluates the expression as a condition; `None` is unknown.
     pub(super) fn holds(&self, headers: Headers<'_, '_>) -> Option<bool> {
         match self {
             Self::Not(condition) => condition.holds(headers).map(|holds| !holds),
@@ -99,7 +99,7 @@ impl Expression {
         }
     }
 
-    /// `None`: unknown.
+    /// Evaluates the expression as a value; `None` is unknown.
     fn value<'v, 'h: 'v>(&'v self, headers: Headers<'_, 'h>) -> Option<Value<'v>> {
         match self {
             Self::Header(name) => headers(name).map(Value::Header),
@@ -118,7 +118,7 @@ impl Expression {
     }
 }
 
-/// Whether one of the conditions comes to `decisive`, which settles it for all of them.
+/// Three-valued AND (`decisive` is false) or OR (true). Short-circuits at the first condition that equals `decisive`.
 fn decide(conditions: impl Iterator<Item = Option<bool>>, decisive: bool) -> Option<bool> {
     let mut result = Some(!decisive);
     for holds in conditions {

@@ -1,32 +1,31 @@
-//! Selectors: conditions over the headers of a message, in the part of SQL-92 that JMS took.
+//! Message selectors: conditions on headers, in the SQL-92 subset that JMS uses.
 //!
 //! ```text
 //! kind = 'book' AND (price BETWEEN 5 AND 9.5 OR NOT sold) AND "content-type" LIKE 'text/%'
 //! ```
 //!
-//! | condition | |
+//! | condition | notes |
 //! |---|---|
-//! | `a = 1`, `<>`, `<`, `<=`, `>`, `>=` | texts and truth values have the first two only |
-//! | `a [NOT] BETWEEN 1 AND 2` | both ends belong to it |
-//! | `a [NOT] IN ('x', 'y')` | texts or numbers |
-//! | `a [NOT] LIKE 'x_%' [ESCAPE '\']` | `_` is any character, `%` any number of them |
-//! | `a IS [NOT] NULL` | the header is missing, or there |
+//! | `a = 1`, `<>`, `<`, `<=`, `>`, `>=` | strings and booleans support only `=` and `<>` |
+//! | `a [NOT] BETWEEN 1 AND 2` | inclusive |
+//! | `a [NOT] IN ('x', 'y')` | strings or numbers |
+//! | `a [NOT] LIKE 'x_%' [ESCAPE '\']` | `_` matches one character, `%` any number |
+//! | `a IS [NOT] NULL` | the header is missing (or present) |
 //! | `NOT`, `AND`, `OR`, `+`, `-`, `*`, `/`, `(`, `)` | |
 //!
-//! Names are those of headers; one that has other characters than letters, digits, `_` and `$`, or that is a word of this
-//! language, stands in double quotes. A quote within quotes is written twice. Headers are text, and what they are compared
-//! with decides how they are read:
+//! Identifiers are header names. A name needs double quotes if it is a keyword or has characters other than letters, digits, `_`
+//! and `$`. A quote inside quotes is doubled. Header values are strings, converted according to the other operand:
 //!
-//! | compared with | a header is |
+//! | other operand | the header is read as |
 //! |---|---|
-//! | a text | its text |
-//! | a number | the number that it reads as |
-//! | `TRUE`, `FALSE`, or where a condition stands | `true` or `false`, in any case |
-//! | another header | a number if both are, else its text |
+//! | a string | a string |
+//! | a number | a number |
+//! | `TRUE`, `FALSE`, or the header is itself a condition | `true` or `false`, case-insensitively |
+//! | another header | a number if both are numeric, otherwise a string |
 //!
-//! What can't be read so, a missing header, a division by zero and an overflow make the comparison *unknown*. `NOT` unknown is
-//! unknown, `AND` and `OR` are unknown unless the other side decides; a message for which the whole is unknown is not
-//! selected.
+//! A failed conversion, a missing header, a division by zero or an overflow makes a comparison *unknown*, as in SQL's
+//! three-valued logic. `NOT` of unknown is unknown; so are `AND` and `OR` unless another operand decides. A message is not
+//! selected if the result is unknown.
 
 mod expression;
 mod parse;
@@ -40,19 +39,19 @@ use thiserror::Error;
 
 use expression::Expression;
 
-/// The longest selector.
+/// Maximum length of a selector.
 pub const MAX_BYTES: usize = 64 << 10;
 
-/// So many parentheses, `NOT`s and signs may stand within each other.
+/// Maximum nesting depth of parentheses, `NOT`s and unary signs.
 pub const MAX_DEPTH: usize = 64;
-/// How often a selector may scan a whole header value, in `LIKE` or to compare two headers.
+/// Maximum number of full scans of header values per selector, by `LIKE` or by comparing two headers.
 pub const MAX_SCANS: usize = 64;
 
-/// A text that is no selector.
+/// A syntax or type error in a selector.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("selector, character {position}: {what}")]
 pub struct SelectorError {
-    /// Counted from 1.
+    /// Character position, counted from 1.
     pub position: usize,
     pub what: String,
 }
@@ -64,12 +63,12 @@ pub struct Selector {
 
 impl Selector {
     /// # Errors
-    /// With the place of the first mistake. Also what could never be true for its types is one, as in `'a' + 1`.
+    /// The first error and its position. Type errors such as `'a' + 1` are included.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         parse::parse(text).map(|condition| Self { condition })
     }
 
-    /// Whether a message with these headers is selected. Nothing is allocated.
+    /// Whether the selector matches a message whose headers are looked up by `header`. Does not allocate.
     pub fn matches<'h>(&self, header: impl Fn(&str) -> Option<&'h str>) -> bool {
         self.condition.holds(&header) == Some(true)
     }

@@ -1,4 +1,4 @@
-//! Text in, a tree out.
+//! Recursive-descent parser for selectors.
 
 use super::expression::{Expression, Kind, Operator};
 use super::pattern::Pattern;
@@ -8,7 +8,7 @@ use super::{MAX_BYTES, MAX_DEPTH, MAX_SCANS, SelectorError};
 
 type Result<T> = std::result::Result<T, SelectorError>;
 
-/// They can't be names without quotes.
+/// Reserved words, which must be quoted to be used as header names.
 const KEYWORDS: [&str; 11] = [
     "AND", "BETWEEN", "ESCAPE", "FALSE", "IN", "IS", "LIKE", "NOT", "NULL", "OR", "TRUE",
 ];
@@ -35,7 +35,7 @@ pub(super) fn parse(text: &str) -> Result<Expression> {
 
 struct Parser<'a> {
     lexer: Lexer<'a>,
-    /// The one that comes next, and where it begins.
+    /// The lookahead token; `start` is its position.
     token: Token<'a>,
     start: usize,
     depth: usize,
@@ -56,7 +56,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Takes a keyword or a symbol if it comes next.
+    /// Consumes the keyword or symbol `word` if it is next.
     fn take(&mut self, word: &str) -> Result<bool> {
         let is_next = self.is_next(word);
         if is_next {
@@ -84,7 +84,7 @@ impl<'a> Parser<'a> {
             .error(self.start, format!("expected {what}, found {found}"))
     }
 
-    /// What `part` reads, one level deeper.
+    /// Runs `part` one nesting level deeper, enforcing the depth limit.
     fn nested(&mut self, part: impl FnOnce(&mut Self) -> Result<Expression>) -> Result<Expression> {
         if self.depth == MAX_DEPTH {
             let what = format!("nesting exceeds {MAX_DEPTH} levels");
@@ -96,7 +96,7 @@ impl<'a> Parser<'a> {
         Ok(expression)
     }
 
-    /// An expression that begins at `start`, if it can be of this kind.
+    /// Checks that `expression` can have type `kind`; `start` is the position to report.
     fn check(&self, expression: Expression, kind: Kind, start: usize) -> Result<Expression> {
         if [kind, Kind::Header].contains(&expression.kind()) {
             return Ok(expression);
@@ -128,7 +128,7 @@ impl<'a> Parser<'a> {
         self.list("AND", Self::not, Expression::All)
     }
 
-    /// One part, or several with a keyword between them.
+    /// Parses one or more operands separated by `keyword`, and joins several with `combine`.
     fn list(
         &mut self,
         keyword: &str,
@@ -181,7 +181,7 @@ impl<'a> Parser<'a> {
         Ok(negate_if(is_negated, condition))
     }
 
-    /// The name of the header on the left of an operator that needs one.
+    /// Requires the left operand of `operator` to be a header, and returns its name.
     fn name(&self, left: Expression, start: usize, operator: &str) -> Result<String> {
         match left {
             Expression::Header(name) => Ok(name),
@@ -260,7 +260,7 @@ impl<'a> Parser<'a> {
         Ok(text)
     }
 
-    /// `left` alone, or compared with what follows.
+    /// Parses an optional comparison operator and right operand after `left`.
     fn compared(&mut self, left: Expression) -> Result<Expression> {
         let operator = match self.token {
             Token::Symbol("=") => Operator::Equal,
@@ -337,9 +337,9 @@ impl<'a> Parser<'a> {
         ))
     }
 
-    /// The number that comes next, with its sign.
+    /// Consumes a number token; `digits` is its text, including any sign.
     fn literal(&mut self, digits: &str) -> Result<Expression> {
-        // Java marks long integers so.
+        // Java's suffix for long integers.
         let plain = digits.strip_suffix(['l', 'L']).unwrap_or(digits);
         let literal = match number(plain) {
             Some(Value::Integer(number)) => Expression::Integer(number),

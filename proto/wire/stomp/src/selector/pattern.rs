@@ -1,20 +1,20 @@
-//! The patterns of `LIKE`.
+//! Pattern matching for `LIKE`.
 
-/// The segments between the `%` signs.
+/// A `LIKE` pattern, stored as the segments between its `%` signs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern(Vec<Segment>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Segment {
-    /// `None` is `_`.
+    /// The segment's characters; `None` stands for `_`.
     letters: Vec<Option<char>>,
-    /// The same as a string if there is no `_`, which can be searched for in linear time.
+    /// The segment as a string if it has no `_`, which allows a linear-time search.
     literal: Option<String>,
 }
 
 impl Pattern {
     /// # Errors
-    /// The escape character stands before something else than `_`, `%` or itself.
+    /// The escape character is not followed by `_`, `%` or itself.
     pub(super) fn new(text: &str, escape: Option<char>) -> Result<Self, &'static str> {
         let mut letters = text.chars();
         let (mut segments, mut current) = (Vec::new(), Vec::new());
@@ -35,7 +35,8 @@ impl Pattern {
         Ok(Self(segments))
     }
 
-    /// How often matching can scan the whole text. The first and last segments are anchored, and need no search.
+    /// Upper bound on the number of full scans of the text that a match needs. The first and last segments are anchored and need
+    /// no search.
     pub(super) fn scans(&self) -> usize {
         let [_, middle @ .., _] = &self.0[..] else {
             return 0;
@@ -63,13 +64,13 @@ impl Segment {
         }
     }
 
-    /// The text after a match at its start.
+    /// Returns the rest of `text` if it starts with this segment.
     fn strip<'t>(&self, text: &'t str) -> Option<&'t str> {
         let mut rest = text.chars();
         fits(self.letters.iter(), &mut rest).then_some(rest.as_str())
     }
 
-    /// The text after the first match.
+    /// Returns the rest of `text` after the first match of this segment.
     fn find<'t>(&self, text: &'t str) -> Option<&'t str> {
         match &self.literal {
             Some(literal) => text.split_once(literal.as_str()).map(|(_, rest)| rest),
@@ -121,7 +122,7 @@ mod tests {
         assert!(Pattern::new(r"\a", None).is_ok());
     }
 
-    /// By the definition: `%` is nothing, or a letter and `%`.
+    /// Reference matcher: `%` matches either nothing, or one character followed by `%`.
     fn naive(text: &[char], pattern: &[char]) -> bool {
         match (pattern, text) {
             ([], []) => true,

@@ -1,4 +1,4 @@
-//! Tests: what selects what, and what is refused where.
+//! Tests of selector evaluation, and of error messages and positions.
 
 use proptest::prelude::*;
 
@@ -154,7 +154,7 @@ fn depth_and_size_are_bounded() {
     ] {
         assert!(Selector::parse(&text).is_err());
     }
-    // Lists are as long as they like, also when they are evaluated and freed.
+    // Flat lists may be arbitrarily long: evaluating and dropping them does not recurse per item.
     let long = format!(
         "price = 1{} OR kind = 'x'{}",
         "+0".repeat(10_000),
@@ -163,7 +163,7 @@ fn depth_and_size_are_bounded() {
     assert!(!selects(&long));
 }
 
-/// The text of a condition, and what it comes to by the tables of three-valued logic.
+/// Generates a condition and its expected result in three-valued logic.
 fn condition() -> impl Strategy<Value = (String, Option<bool>)> {
     let comparison = (
         -3..4_i64,
@@ -179,7 +179,7 @@ fn condition() -> impl Strategy<Value = (String, Option<bool>)> {
                 ">" => left > right,
                 _ => left >= right,
             };
-            // The price is 7.
+            // The `price` header is 7.
             (format!("{left} + price {operator} {right} + 7"), Some(holds))
         });
     let leaf = prop_oneof![

@@ -1,10 +1,10 @@
-//! The words of a selector.
+//! The selector lexer.
 
 use super::SelectorError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token<'a> {
-    /// Digits with what may follow them.
+    /// An unvalidated number literal, including any fraction, exponent or suffix.
     Number(&'a str),
     Text(String),
     /// A name in double quotes.
@@ -15,7 +15,7 @@ pub(super) enum Token<'a> {
     End,
 }
 
-/// Longer ones first.
+/// Two-character symbols come first, so that the longest match wins.
 const SYMBOLS: [&str; 13] = ["<>", "<=", ">=", "=", "<", ">", "(", ")", ",", "+", "-", "*", "/"];
 
 pub(super) struct Lexer<'a> {
@@ -28,7 +28,7 @@ impl<'a> Lexer<'a> {
         Self { text, at: 0 }
     }
 
-    /// A mistake at a byte of the text.
+    /// Creates an error at byte offset `at`.
     pub(super) fn error(&self, at: usize, what: impl Into<String>) -> SelectorError {
         SelectorError {
             position: self.text[..at].chars().count() + 1,
@@ -36,7 +36,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// The next token, and the byte where it begins.
+    /// Returns the next token and its byte offset.
     pub(super) fn next(&mut self) -> Result<(Token<'a>, usize), SelectorError> {
         let rest = self.text[self.at..].trim_start();
         let start = self.text.len() - rest.len();
@@ -64,12 +64,12 @@ impl<'a> Lexer<'a> {
         Ok((token, start))
     }
 
-    /// What stands between quotes; a quote in it is written twice.
+    /// Scans a quoted string or name, in which a doubled quote stands for one quote.
     fn quoted(&mut self, quote: char) -> Result<String, SelectorError> {
         let start = self.at;
         let mut text = String::new();
         loop {
-            // One quote is one byte.
+            // Both quote characters are one byte long.
             let rest = &self.text[self.at + 1..];
             let Some(len) = rest.find(quote) else {
                 return Err(self.error(start, format!("missing closing {quote}")));
@@ -83,7 +83,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Digits, and all letters and dots behind them; a sign only behind an `e`.
+    /// Scans a number: digits, letters and dots, and a sign only directly after an `e`.
     fn number(&mut self, rest: &'a str) -> &'a str {
         let mut previous = '0';
         let end = rest.find(|letter: char| {

@@ -1,13 +1,13 @@
-//! What a part of a selector comes to for one message.
+//! Runtime values of selector expressions, with comparison and arithmetic.
 
 use std::cmp::Ordering;
 
-/// A longer header is not a number: each comparison would parse it again.
+/// Longer header values are not treated as numbers, because every comparison would parse them again.
 const MAX_NUMBER_BYTES: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Value<'a> {
-    /// It reads as whatever it is compared with.
+    /// A header value, converted to the type of the other operand.
     Header(&'a str),
     Text(&'a str),
     Integer(i64),
@@ -42,12 +42,12 @@ impl Value<'_> {
     }
 }
 
-/// A decimal number, with or without a sign, a fraction and an exponent.
+/// Parses a decimal number with an optional sign, fraction and exponent.
 pub(super) fn number(text: &str) -> Option<Value<'static>> {
     if let Ok(integer) = text.parse() {
         return Some(Value::Integer(integer));
     }
-    // Rust also reads `inf` and `nan`.
+    // Rust's parser also accepts `inf` and `nan`, which must be refused here.
     let is_decimal = text
         .bytes()
         .all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-'));
@@ -58,7 +58,7 @@ pub(super) fn number(text: &str) -> Option<Value<'static>> {
     Some(Value::Float(float))
 }
 
-/// `None`: unknown. Texts and truth values are equal or not; which of them comes first is unknown.
+/// Compares two values; `None` is unknown. Strings and booleans have equality but no order.
 pub(super) fn compare(left: Value<'_>, right: Value<'_>) -> Option<Comparison> {
     match (left, right) {
         (Value::Truth(_), _) | (_, Value::Truth(_)) => {
@@ -86,7 +86,7 @@ fn compare_numbers(left: Value<'_>, right: Value<'_>) -> Option<Comparison> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Comparison {
     Ordered(Ordering),
-    /// Neither is the greater one.
+    /// Unequal and unordered.
     Different,
 }
 
@@ -109,7 +109,7 @@ pub(super) enum Arithmetic {
 }
 
 impl Arithmetic {
-    /// `None`: one of them is no number, or there is no result.
+    /// Returns `None` if an operand is not a number, or on overflow or division by zero.
     pub(super) fn apply(self, left: Value<'_>, right: Value<'_>) -> Option<Value<'static>> {
         if let (Value::Integer(left), Value::Integer(right)) = (left.number()?, right.number()?) {
             let result = match self {

@@ -1,4 +1,4 @@
-//! The messages of one exchange, as the server reads and writes them.
+//! The server's side of one SCRAM exchange.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,17 +6,16 @@ use subtle::ConstantTimeEq as _;
 
 use super::Verifier;
 
-/// No client needs more; what it says is kept until it has proved itself.
+/// Ample for any client. Messages are held in memory before authentication, so they must be bounded.
 const MAX_MESSAGE_BYTES: usize = 4_096;
 
-/// Why an exchange ends without a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScramError {
     #[error("malformed SCRAM message: {0}")]
     Malformed(&'static str),
     #[error("{0} is not supported")]
     Unsupported(&'static str),
-    /// There is no such user, or it has another password.
+    /// The user is unknown, or the password is wrong.
     #[error("invalid client proof")]
     WrongProof,
 }
@@ -25,10 +24,10 @@ pub enum ScramError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opening {
     pub user: String,
-    /// What it says of channel binding, and whom it wants to be.
+    /// The GS2 header: channel binding flag and authorization identity.
     header: String,
     nonce: String,
-    /// All behind the header.
+    /// The message without the GS2 header (`client-first-message-bare`).
     bare: String,
 }
 
@@ -37,15 +36,15 @@ pub struct Opening {
 pub struct Exchange {
     header: String,
     nonce: String,
-    /// Both first messages, which the proof covers.
+    /// The client's and server's first messages, which the proof covers.
     said: String,
 }
 
 impl Opening {
-    /// Reads the client's first message.
+    /// Parses the client's first message.
     ///
     /// # Errors
-    /// It is none, or asks for what is not there.
+    /// The message is malformed, or requests an unsupported feature.
     pub fn parse(message: &[u8]) -> Result<Self, ScramError> {
         let text = text_of(message)?;
         let mut parts = text.splitn(3, ',');
@@ -81,7 +80,7 @@ impl Opening {
 }
 
 impl Exchange {
-    /// Answers the client's first message with what it needs for its proof. `nonce` is random, and printable without a comma.
+    /// Builds the server's challenge to the client's first message. `nonce` must be random, printable and free of commas.
     pub fn begin(opening: Opening, nonce: &str, salt: &[u8], iterations: u32) -> (Self, String) {
         let nonce = opening.nonce + nonce;
         let challenge = format!("r={nonce},s={},i={iterations}", STANDARD.encode(salt));
@@ -93,10 +92,10 @@ impl Exchange {
         (exchange, challenge)
     }
 
-    /// Checks the client's proof, and answers with the server's.
+    /// Verifies the client's proof, and returns the server's final message.
     ///
     /// # Errors
-    /// It is wrong, or no proof.
+    /// The proof is wrong or malformed.
     pub fn finish(&self, message: &[u8], verifier: &Verifier) -> Result<String, ScramError> {
         let text = text_of(message)?;
         let (unproved, proof) = text.rsplit_once(",p=").ok_or(ScramError::Malformed("no proof"))?;
@@ -105,7 +104,7 @@ impl Exchange {
         if binding != Some(&STANDARD.encode(&self.header)) {
             return Err(ScramError::Malformed("GS2 header mismatch"));
         }
-        // librdkafka before 2.6.1 says its own half twice. Whatever stands there is proved with the rest.
+        // librdkafka before 2.6.1 repeats its half of the nonce. Accepting a prefix is safe, because the proof covers it.
         let nonce = fields.next().and_then(|field| field.strip_prefix("r="));
         if !nonce.is_some_and(|nonce| nonce.ends_with(&self.nonce)) {
             return Err(ScramError::Malformed("nonce mismatch"));
@@ -141,7 +140,7 @@ fn text_of(message: &[u8]) -> Result<&str, ScramError> {
     std::str::from_utf8(message).map_err(|_| ScramError::Malformed("not UTF-8"))
 }
 
-/// A name as users have it: `,` and `=` come as `=2C` and `=3D`.
+/// Decodes a SCRAM user name, in which `,` and `=` are escaped as `=2C` and `=3D`.
 fn unescaped(name: &str) -> Result<String, ScramError> {
     let mut parts = name.split('=');
     let mut whole = parts.next().unwrap_or_default().to_owned();

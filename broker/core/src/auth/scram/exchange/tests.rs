@@ -1,11 +1,11 @@
-//! The example of RFC 7677, and a client that does as RFC 5802 says.
+//! Tests with the example of RFC 7677, and with a client that follows RFC 5802.
 
 use proptest::prelude::*;
 
 use super::super::Mechanism;
 use super::*;
 
-/// The client's half of an exchange, from the server's first message on.
+/// Plays the client. Returns its final message for a challenge, and the server's expected reply.
 fn prove(
     mechanism: Mechanism,
     password: &str,
@@ -103,14 +103,14 @@ proptest! {
         prop_assert_eq!(exchange.finish(twice.as_bytes(), &verifier), Ok(wanted));
         let (message, wanted) = prove(mechanism, &password, &header, &bare, &challenge, "");
         prop_assert_eq!(exchange.finish(message.as_bytes(), &verifier), Ok(wanted));
-        // A verifier reads back from its text, and is as good.
+        // A verifier round-trips through its text form.
         let read: Verifier = verifier.to_string().parse().unwrap();
         prop_assert_eq!(&read, &verifier);
         if !verifier.is_of(&other) {
             let (message, _) = prove(mechanism, &other, &header, &bare, &challenge, "");
             prop_assert_eq!(exchange.finish(message.as_bytes(), &verifier), Err(ScramError::WrongProof));
         }
-        // Neither a cut message nor one of another exchange is a proof.
+        // A truncated proof is rejected, and so is one replayed from another exchange.
         prop_assert!(exchange.finish(&message.as_bytes()[..message.len() - 5], &verifier).is_err());
         let opening = Opening::parse(format!("{header}{bare}").as_bytes()).unwrap();
         let (later, _) = Exchange::begin(opening, "ghi", &salt, 2);

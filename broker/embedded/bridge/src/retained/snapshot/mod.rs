@@ -1,8 +1,8 @@
-//! Telling the retained messages that a SUBSCRIBE brings from live ones. Both have the retain flag, but a filter brings one for each
-//! topic, after SUBACK and before any later live one. With MQTT 5, a subscription identifier marks it. No I/O.
+//! Distinguishes the retained messages that a SUBSCRIBE returns from live ones. Both have the retain flag, but a filter returns
+//! one per topic, after SUBACK and before any later live message. With MQTT 5, a subscription identifier marks them. No I/O.
 //!
-//! A live message can repeat the stored value. So a QoS 1 or 2 message is dropped as the stored copy only if the peer is known to have a
-//! value to send, and no live message can be queued ahead of it.
+//! A live message can repeat the stored value. A QoS 1 or 2 message is therefore dropped as the stored copy only if the peer is
+//! known to have a value to send, and no live message can be queued ahead of it.
 
 use std::collections::HashMap;
 
@@ -10,7 +10,7 @@ use super::ledger::{ABSENT, Change, Ledger, Local, MAX_TOPICS, Progress};
 use crate::topics::{Way, matches};
 use crate::wire::digest;
 
-/// What an incoming retained message is.
+/// The classification of an incoming retained message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Observed {
     Live,
@@ -18,7 +18,7 @@ pub(crate) enum Observed {
     Current,
     /// The peer's current value, which this broker has or has superseded.
     Redundant,
-    /// It changes no local value, but may be a live message, so subscribers get it without the retain flag.
+    /// The message changes no local value, but may be live, so subscribers get it without the retain flag.
     Conflicting,
 }
 
@@ -32,19 +32,19 @@ pub(super) enum Phase {
     Lingering,
 }
 
-/// What the packet tells about a retained message on the session.
+/// Packet-level evidence about a retained message on the session.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Arrival {
-    /// It has the snapshot's subscription identifier.
+    /// The packet has the snapshot's subscription identifier.
     pub(crate) is_marked: bool,
-    /// It may be a live QoS 1 or 2 message.
+    /// The packet may be a live QoS 1 or 2 message.
     pub(crate) needs_proof: bool,
 }
 
 #[derive(Debug)]
 struct Request {
     filter: String,
-    /// The peer's window had room at the SUBSCRIBE, so its queue was empty.
+    /// The peer's window was not full at the SUBSCRIBE, so its queue was empty.
     had_room: bool,
 }
 
@@ -52,7 +52,7 @@ struct Request {
 pub(super) struct Snapshot {
     pub(super) topics: HashMap<String, Expected>,
     requests: Vec<Request>,
-    /// How many of them were in earlier packets than the last.
+    /// Number of `requests` that were sent before the last SUBSCRIBE packet.
     earlier: usize,
     pub(super) phase: Phase,
     /// The peer still has a value that both brokers had.
@@ -68,9 +68,9 @@ pub(super) struct Expected {
     pub(super) local: Local,
     /// The same remote topic is bridged in both directions.
     is_shared: bool,
-    /// If the value has changed locally: what the peer had before.
+    /// If the value has changed locally, the digest of the peer's previous value.
     superseded: Option<u64>,
-    /// The last value that the peer is known to have had. Local subscribers are owed no message with it.
+    /// The last value that the peer is known to have had. It need not be delivered to local subscribers again.
     at_peer: Option<u64>,
     wins_conflict: bool,
     copies: usize,
@@ -163,7 +163,8 @@ impl Ledger {
             .into_mut()
     }
 
-    /// A SUBSCRIBE and then this ping were written. `is_idle`: all of the peer's messages so far were acknowledged before.
+    /// Records that a SUBSCRIBE was written, followed by `ping`. `is_idle`: all of the peer's earlier messages had been
+    /// acknowledged.
     pub(crate) fn subscribing<'a>(
         &mut self,
         filters: impl IntoIterator<Item = &'a str>,
@@ -193,8 +194,9 @@ impl Ledger {
         }
     }
 
-    /// A QoS 1 or 2 message has arrived. One before SUBACK may have filled the peer's window, whose size is unknown. One between SUBACK
-    /// and PINGRESP shows that it had room, because no acknowledgement was written between the two requests.
+    /// Records the arrival of a QoS 1 or 2 message. Before SUBACK, it may have filled the peer's window, whose size is unknown.
+    /// Between SUBACK and PINGRESP, it proves that the window was not full, because no acknowledgement was written between the
+    /// two requests.
     pub(crate) fn note_inflight(&mut self, pongs: u64) {
         if let Some(snapshot) = &mut self.snapshot
             && (snapshot.phase == Phase::Subscribing || pongs < snapshot.ping)
@@ -205,7 +207,7 @@ impl Ledger {
         }
     }
 
-    /// All further messages on the session are live.
+    /// Ends the snapshot requests: all further messages on the session are live.
     pub(super) fn end_requests(&mut self) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.requests.clear();
@@ -218,7 +220,7 @@ impl Ledger {
         }
     }
 
-    /// A topic's entry, unless a value has arrived already: the session then brings every later one.
+    /// Returns a topic's entry, unless a value has already arrived for it, after which the session delivers every later one.
     fn unseen(&mut self, topic: &str) -> Option<&mut Expected> {
         self.snapshot
             .as_mut()?
@@ -239,7 +241,8 @@ impl Ledger {
         differs
     }
 
-    /// The peer's value came from this bridge. If a local client has written another, the peer has lost that one in a crash.
+    /// Records that the peer's value came from this bridge. If a local client has since written another value, the peer lost
+    /// that one in a crash.
     pub(crate) fn note_own(&mut self, topic: &str) {
         if let Some(expected) = self.unseen(topic) {
             expected.wins_conflict |=
@@ -280,7 +283,7 @@ impl Ledger {
         if let Some(stale) = self.stale_copies.get(topic) {
             if *stale == digest(payload) && !payload.is_empty() && needs_proof && !lacks_mark {
                 self.unproven += 1;
-                // It must not undo a local change. If it is the newer value, the comparison that follows applies it.
+                // The message must not undo a local change. If it is the newer value, the comparison that follows applies it.
                 return Observed::Conflicting;
             }
             self.stale_copies.remove(topic);
@@ -345,7 +348,7 @@ impl Ledger {
             self.record(topic, Way::In, digest, Progress::Confirmed, false);
         }
         if is_redundant && !is_equal && is_shared && !self.refusals.contains_key(topic) {
-            // The local value wins, so it must be sent. If it was, the peer's may be the later one.
+            // The local value wins, so it must be sent. If it already was, the peer's value may be the later one.
             if self.is_in_transit(topic) {
                 self.contested.entry(topic.to_owned()).or_default();
             } else {

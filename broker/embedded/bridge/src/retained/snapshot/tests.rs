@@ -136,7 +136,8 @@ fn a_new_outbound_value_does_not_return_through_the_snapshot_connection() {
     assert_eq!(ledger.observe_stored("b", b"first"), Observed::Redundant);
 }
 
-/// What local subscribers get from an MQTT 3.1.1 peer with a FIFO queue, which handles SUBSCRIBE after `before` live messages.
+/// Simulates an MQTT 3.1.1 peer with a FIFO queue, which handles SUBSCRIBE after `before` live messages. Returns what local
+/// subscribers receive.
 fn delivered(stored: &'static str, live: &[&'static str], before: usize, window: usize) -> Vec<&'static str> {
     let (mut ledger, mut queue) = (expecting("x"), live.to_vec());
     if !stored.is_empty() {

@@ -1,4 +1,4 @@
-//! The classic consumer protocol's subscriptions and assignments, and the assignors for when an instance leads its group.
+//! Subscriptions and assignments of the classic consumer protocol, and the assignors that an instance runs as group leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,15 @@ use super::stored::Partition;
 
 const RANGE: &str = "range";
 const COOPERATIVE: &str = "cooperative-sticky";
-/// The sticky ones are assigned round robin: stickiness is an optimization that members cannot rely on.
+/// Supported assignors. The sticky assignors are implemented as round robin: stickiness is an optimization that members cannot
+/// rely on.
 const ASSIGNORS: [&str; 4] = [RANGE, "roundrobin", COOPERATIVE, "sticky"];
-/// Bounds what another member's bytes decode to.
+/// Maximum number of partitions decoded from another member's subscription or assignment.
 const MAX_PARTITIONS: usize = 100_000;
 
 pub(super) type PartitionCounts = BTreeMap<String, u32>;
 
-/// The fields that both structures start with: version 1, a list, and empty user data.
+/// Encodes the prefix common to subscriptions and assignments: version 1, a list, and empty user data.
 fn encode<T: Value>(items: &[T]) -> Vec<u8> {
     let mut out = vec![0, 1];
     let mut writer = Writer {
@@ -31,7 +32,7 @@ fn encode<T: Value>(items: &[T]) -> Vec<u8> {
 }
 
 pub(super) fn protocols(topics: &[String]) -> Vec<GroupProtocol> {
-    // An empty list of owned partitions: librdkafka's cooperative assignor crashes on version 0, which has none.
+    // Append an empty list of owned partitions: librdkafka's cooperative assignor crashes on version 0, which lacks that list.
     let metadata = Bytes::from([encode(topics), vec![0; 4]].concat());
     ASSIGNORS
         .map(|name| GroupProtocol {
@@ -59,7 +60,7 @@ pub(crate) fn decode_assignment(bytes: &[u8]) -> BTreeSet<Partition> {
     read_partitions(&mut Reader::new(bytes.get(2..).unwrap_or_default(), 0, false))
 }
 
-/// The topics, and from version 1 on the partitions that the member still owns.
+/// Decodes the subscribed topics and, from version 1 on, the partitions that the member still owns.
 fn decode_subscription(bytes: &[u8]) -> Result<(BTreeSet<String>, BTreeSet<Partition>), Malformed> {
     let reader = &mut Reader::new(bytes, 0, false);
     i16::read(reader)?;
@@ -101,7 +102,8 @@ pub(super) fn assign(
                 _ => subscribers[turn % subscribers.len()],
             };
             turn += 1;
-            // The owner first revokes it and rejoins, which starts the round that hands it over.
+            // Cooperative rebalancing: leave the partition unassigned until its owner revokes it and rejoins, which triggers a
+            // second rebalance.
             if owners
                 .get(&(name.clone(), partition))
                 .is_some_and(|owner| *owner != member)

@@ -1,4 +1,4 @@
-//! The instances of the accounts that this node coordinates.
+//! The consumer instances of the accounts that this node coordinates.
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -21,7 +21,7 @@ const MAX_INSTANCES: usize = 1000;
 #[derive(Default)]
 pub(crate) struct Directory(Mutex<HashMap<String, Arc<Account>>>);
 
-/// Valid for one term as coordinator. Dropping it ends its instances' tasks.
+/// An account's instances, valid for one term as coordinator. Dropping it aborts their tasks.
 struct Account {
     table: Arc<InstanceTable>,
     loaded: OnceCell<()>,
@@ -53,7 +53,7 @@ impl Drop for InUse {
     }
 }
 
-/// The instance that the request's path names.
+/// Returns the instance named in the request's path, after checking its owner.
 pub(crate) async fn find(context: &Context) -> Result<InUse> {
     let instance = Account::open(context)
         .await?
@@ -179,7 +179,7 @@ impl Account {
                 () = running.expire(idle) => {}
             }
             running.discard();
-            // Covers a join that was under way when the instance was deleted.
+            // Undoes a join that was in flight when the instance was deleted.
             running.leave().await;
             if let Some(account) = account.upgrade() {
                 account.instances.lock().retain(|_, instance| !instance.is_gone());

@@ -30,11 +30,11 @@ pub(crate) struct Instance {
     relay: Arc<Relay>,
     table: Arc<InstanceTable>,
     state: Mutex<State>,
-    /// Held for a whole poll, so that polls take turns.
+    /// Held for the duration of a poll, which serializes polls.
     pub(super) last_poll: Mutex<LastPoll>,
     /// Requests in progress.
     pub(super) requests: watch::Sender<usize>,
-    /// Whether the instance is gone. Also signals changes of the assignment, positions and error.
+    /// True once the instance is deleted or discarded. Also signals changes of the assignment, positions and error.
     pub(super) changes: watch::Sender<bool>,
     /// Wakes the membership task.
     pub(super) source_changed: Notify,
@@ -46,7 +46,7 @@ pub(crate) struct State {
     pub(crate) assigned: Option<BTreeSet<Partition>>,
     /// The member ID, and the generation or member epoch.
     pub(super) membership: Option<(String, i32)>,
-    /// Why the group cannot be joined.
+    /// The error that prevents joining the group.
     pub(super) error: Option<Error>,
     /// A restored instance stays out of its group until a request shows that its client is alive.
     pub(super) is_active: bool,
@@ -83,7 +83,7 @@ impl Instance {
         }
     }
 
-    /// The owner with its current permissions.
+    /// Returns the owner's principal with its current permissions.
     pub(super) fn owner(&self) -> Option<Principal> {
         self.relay.principal(&Identity {
             account: self.account.name.clone(),
@@ -134,7 +134,8 @@ impl Instance {
         self.changes.send_modify(|_| ());
     }
 
-    /// Returns when the partitions are assigned and positioned, so that the first poll has records.
+    /// Sets the subscription or manual assignment. Returns once the partitions are assigned and have positions, so that the
+    /// first poll finds records.
     pub(crate) async fn set_source(&self, scope: Scope<'_>, source: Source) -> Result<()> {
         let mut state = self.settled().await?;
         let before = &state.stored.source;
@@ -177,7 +178,7 @@ impl Instance {
         self.notify();
     }
 
-    /// Also works after the owner was deleted.
+    /// Leaves the group. Uses a service principal, so that it works even if the owner was deleted.
     pub(super) async fn leave(&self) {
         if self.table.is_current(&self.topics) {
             let principal = Principal::service("rest", Arc::clone(&self.account), None);
@@ -221,7 +222,8 @@ impl Instance {
         *self.changes.borrow()
     }
 
-    /// Deletes the instance once it is abandoned. Its last poll is not committed: the client may not have processed it.
+    /// Deletes the instance after `idle` without a request. Its last poll is not committed, because the client may not have
+    /// processed it.
     pub(super) async fn expire(&self, idle: Duration) {
         let mut requests = self.requests.subscribe();
         while timeout(idle, requests.changed()).await.is_ok() || *requests.borrow() > 0 {}

@@ -24,16 +24,16 @@ const REBALANCE_MS: i32 = 30_000;
 
 struct Member<'a> {
     instance: &'a Instance,
-    /// As the group knows them.
+    /// The subscription that was last sent to the group.
     topics: Vec<String>,
     pattern: PatternCache,
-    /// What this member, as the leader of a classic group, based the assignment on.
+    /// The partition counts on which this member, as leader of a classic group, based its assignment.
     counts: PartitionCounts,
-    /// KIP-848 only.
+    /// Partitions that this member owns; KIP-848 only.
     owned: Vec<TopicPartitions>,
 }
 
-/// Returns when the instance is gone, or this node is no longer its coordinator.
+/// Maintains the group membership until the instance is discarded, or this node stops being its coordinator.
 pub(super) async fn maintain(instance: &Instance) {
     let mut member = Member {
         instance,
@@ -158,7 +158,8 @@ impl Member<'_> {
         if !joined.error.is_none() {
             return Err(joined.error);
         }
-        // A returning leader does not know what its assignment was based on. With counts of 0, it rebalances next.
+        // A rejoining static leader skips assignment and does not know the old partition counts. Recording 0 makes its next
+        // heartbeat trigger a rebalance.
         let count = |topic: &str| {
             if joined.skips_assignment {
                 0
@@ -188,7 +189,7 @@ impl Member<'_> {
         }
     }
 
-    /// As [`classic`](Self::classic).
+    /// The KIP-848 counterpart of [`classic_heartbeat`](Self::classic_heartbeat).
     async fn consumer(&mut self, scope: Scope<'_>, mut state: MutexGuard<'_, State>) -> Result<Duration> {
         let (instance, definition, topics) = (
             self.instance,
@@ -199,7 +200,7 @@ impl Member<'_> {
         if epoch == 0 {
             self.owned.clear();
         }
-        // A full heartbeat is answered with the whole assignment.
+        // The response to a full heartbeat carries the complete assignment.
         let is_full = state.assigned.is_none() || topics != self.topics;
         let request = ConsumerGroupHeartbeatRequest {
             group: definition.group.clone(),
@@ -243,7 +244,7 @@ impl Member<'_> {
         Ok(BACKOFF)
     }
 
-    /// Starts over as a new member. All members of a group must use the same protocol.
+    /// Resets the membership, to rejoin with `protocol`. All members of a group must use the same protocol.
     async fn switch(&self, state: &mut State, protocol: Protocol) -> Result<()> {
         (state.stored.protocol, state.membership) = (protocol, None);
         self.instance.assign(state, None);

@@ -19,15 +19,15 @@ const MAX_TIMEOUT_MS: u64 = 300_000;
 const MAX_BYTES: usize = 4 << 20;
 /// The size limit while the node's request memory is exhausted.
 const REDUCED_BYTES: usize = 32 << 10;
-/// A record is in memory as it was read, as text, and in the response.
+/// In-memory copies of each record: as read, as text, and in the response.
 const COPIES: usize = 3;
-/// Between reads while a partition is unavailable, or `fetch.min.bytes` is not reached.
+/// Delay between reads while a partition is unavailable or `fetch.min.bytes` has not been reached.
 const BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct LastPoll {
     key: Vec<u8>,
-    /// The offsets before and after it.
+    /// Each partition that the poll advanced, with its previous and new offset.
     moved: Vec<(Partition, i64, i64)>,
     /// Rotates the partition that is read first.
     turn: usize,
@@ -119,7 +119,7 @@ impl Instance {
         }
     }
 
-    /// A new poll confirms the previous one; a repeated one takes it back.
+    /// Starts a poll. A new poll confirms the previous one; a retry with the same idempotency key rewinds it.
     async fn begin(&self, context: &Context, last: &mut LastPoll) -> Result<()> {
         let mut state = self.lock().await?;
         let key = context
@@ -198,7 +198,7 @@ impl Instance {
                 }
                 _ => continue,
             }
-            // Steps over transaction markers and deleted records.
+            // Skip transaction markers and deleted records.
             if found.records.is_empty()
                 && let Some(position) = state
                     .stored

@@ -1,4 +1,4 @@
-//! Where an instance reads, and what it commits.
+//! An instance's fetch positions, seeks and offset commits.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::instance::{Instance, State};
 use super::stored::{Partition, Position, Reset};
 use crate::rest::error::{Code, Error, Result};
 
-/// Concurrent offset lookups.
+/// Maximum number of concurrent offset lookups.
 const LOOKUPS: usize = 64;
 
 pub(crate) struct Commit {
@@ -23,11 +23,12 @@ pub(crate) struct Commit {
 
 pub(crate) enum Target {
     Offset(i64),
-    /// As for [`Scope::offset`].
+    /// A timestamp or sentinel, as accepted by [`Scope::offset`].
     Time(i64),
 }
 
-/// On an instance's routes, the usual code for an unknown partition would mean that the instance is gone.
+/// Converts a partition's error. An unknown partition gets its own code, because on an instance's routes the usual one means
+/// "instance not found".
 pub(crate) fn partition_error(error: ErrorCode) -> Error {
     match error {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => Code::PARTITION_NOT_FOUND.with("unknown topic or partition"),
@@ -36,7 +37,8 @@ pub(crate) fn partition_error(error: ErrorCode) -> Error {
 }
 
 impl State {
-    /// The positions that can be read from and committed.
+    /// Returns the partition's position if it is verified and its topic has not been recreated. Only such positions are read
+    /// from or committed.
     pub(super) fn position(&self, scope: Scope<'_>, partition: &Partition) -> Option<&Position> {
         let position = self
             .stored
@@ -46,14 +48,14 @@ impl State {
         (scope.topic(&partition.0)?.id == position.topic_id).then_some(position)
     }
 
-    /// The client has processed its last poll.
+    /// Records that the client has processed its last poll.
     pub(super) fn confirm(&mut self) {
         for position in self.stored.positions.values_mut() {
             position.unconfirmed = None;
         }
     }
 
-    /// Includes the last poll.
+    /// Returns the uncommitted positions, including those of the last poll.
     pub(crate) fn uncommitted(&self, scope: Scope<'_>) -> Vec<Commit> {
         self.commits(scope, |position| position.offset)
     }
@@ -146,7 +148,8 @@ impl Instance {
                 position.unconfirmed = position.unconfirmed.and(Some(commit.offset));
             }
         }
-        // Otherwise later commits could reach the stored `committed` again, which would revive an old seek.
+        // Save after committing backwards. Otherwise later commits could match the stored `committed` again, which would revive
+        // an old seek on resume.
         if went_back {
             self.save(&state.stored).await?;
         }
@@ -163,7 +166,8 @@ impl Instance {
         }
     }
 
-    /// Gives the assigned partitions a position. One that has no leader, or offsets in an open transaction, stays without for now.
+    /// Initializes missing positions of the assigned partitions. Skips, for now, partitions without a leader or with offsets
+    /// pending in a transaction.
     pub(super) async fn locate(&self, scope: Scope<'_>, state: &mut State) -> Result<()> {
         let missing: Vec<_> = state
             .assigned
@@ -194,7 +198,7 @@ impl Instance {
                     .extend(position.map(|position| (partition.clone(), position)));
             }
         }
-        // Looking for the end again after a restart would skip records.
+        // Persist the reset: resolving `latest` again after a restart would skip records.
         if was_reset && self.definition.reset == Reset::Latest {
             self.save(&state.stored).await?;
         }
@@ -233,7 +237,7 @@ impl Instance {
         })
     }
 
-    /// Replaces an offset that is out of range. One that retention has overtaken moves to the oldest record.
+    /// Returns the replacement for an out-of-range offset. An offset below the log start resets to the oldest record.
     pub(super) async fn reset(
         &self,
         scope: Scope<'_>,
@@ -256,7 +260,7 @@ impl Instance {
         }
     }
 
-    /// Moves all positions or none.
+    /// Moves the positions to `targets` atomically.
     pub(crate) async fn seek(&self, scope: Scope<'_>, targets: Vec<(Partition, Target)>) -> Result<()> {
         let mut state = self.settled().await?;
         self.locate(scope, &mut state).await?;
@@ -278,7 +282,7 @@ impl Instance {
                 Target::Offset(offset @ 0..) => offset,
                 Target::Offset(_) => return Err(Code::UNPROCESSABLE.with("offset must not be negative")),
                 Target::Time(time) => {
-                    // Read first, so that a record that arrives between the two lookups is not skipped.
+                    // Get the end offset first, so that a record that arrives between the two lookups is not skipped.
                     let end = scope
                         .offset(name, partition, END)
                         .await

@@ -16,11 +16,11 @@ use crate::rest::request::Context;
 
 /// Decoding can expand records, so their JSON has its own limit.
 const MAX_BODY_BYTES: usize = 16 << 20;
-/// Distinct schema IDs per response.
+/// Maximum number of distinct schema IDs per response.
 const MAX_SCHEMAS: usize = 128;
 
 pub(super) struct Rendered {
-    /// An error reports a single record that cannot be decoded; `positions` then steps over it.
+    /// The JSON body, or the error for a single undecodable record, which `positions` then skips.
     pub(super) body: Result<Vec<u8>>,
     pub(super) positions: Vec<(Partition, i64)>,
 }
@@ -46,7 +46,7 @@ struct Decoder {
     schemas: HashMap<u32, Result<Arc<Schema>>>,
 }
 
-/// At least 1.
+/// Returns the combined size of key and value, at least 1.
 pub(super) fn record_bytes(record: &Record) -> usize {
     record
         .key
@@ -66,7 +66,7 @@ fn schema_ids(record: &Record) -> Vec<u32> {
         .collect()
 }
 
-/// An error means that nothing was consumed.
+/// Renders the records as a JSON array. An error means that nothing was consumed.
 pub(super) async fn render(
     context: &Context,
     format: Format,
@@ -127,7 +127,7 @@ impl Decoder {
                         break;
                     }
                 };
-                // Keys are often plain text beside values with a schema.
+                // Keys are often plain text even when values have a schema, so fall back to base64.
                 let key = self
                     .decode(record.key.as_deref())
                     .unwrap_or_else(|_| record.key.as_deref().map(base64));

@@ -13,7 +13,7 @@ const MAX_PATTERN_BYTES: usize = 1024;
 const MAX_COMPILED_BYTES: usize = 64 << 10;
 
 pub(crate) type Partition = (String, i32);
-/// The last pattern, and what it compiled to.
+/// The last pattern and its compiled form.
 pub(super) type PatternCache = Option<(String, Result<Regex>)>;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub(crate) struct Definition {
     pub(crate) name: String,
     /// The `group.instance.id`, under which a resumed instance replaces its earlier membership.
     pub(crate) member: String,
-    /// The only user who may use it.
+    /// The only user who may use the instance.
     pub(crate) owner: Option<String>,
     pub(crate) format: Format,
     pub(crate) reset: Reset,
@@ -62,15 +62,15 @@ pub(crate) enum Source {
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// A topic that is created again has another ID, and starts over.
+    /// Detects a recreated topic, which has a new ID and invalidates the position.
     pub(super) topic_id: TopicId,
     pub(super) offset: i64,
     /// The group's committed offset as last seen, or -1. If it has changed after a rebalance or restart, it replaces `offset`.
     pub(super) committed: i64,
-    /// Whether that comparison was made for the current assignment.
+    /// Whether `committed` has been checked against the group since the last assignment.
     #[serde(skip)]
     pub(super) is_verified: bool,
-    /// Where the records start that the client has polled, but may not have processed.
+    /// Offset of the first record that the client has polled but may not have processed.
     #[serde(skip)]
     pub(super) unconfirmed: Option<i64>,
 }
@@ -133,7 +133,7 @@ pub(super) fn decode(row: &[u8]) -> serde_json::Result<(Definition, Stored)> {
 }
 
 impl Source {
-    /// `None` for a subscription, whose partitions the group assigns.
+    /// Returns the manually assigned partitions; `None` for a subscription, whose partitions the group assigns.
     pub(super) fn fixed(&self) -> Option<BTreeSet<Partition>> {
         match self {
             Self::None => Some(BTreeSet::new()),
@@ -180,7 +180,7 @@ impl Source {
     }
 }
 
-/// A pattern matches whole names.
+/// Compiles a pattern that must match a topic's entire name.
 pub(crate) fn compile(pattern: &str) -> Result<Regex> {
     if pattern.len() > MAX_PATTERN_BYTES {
         return Err(

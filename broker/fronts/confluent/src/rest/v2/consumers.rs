@@ -217,7 +217,7 @@ struct Timestamp {
     timestamp: Lenient<Millis>,
 }
 
-/// A misspelled `offsets` must not commit everything.
+/// Rejects unknown fields, so that a misspelled `offsets` does not commit everything.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CommitRequest {
@@ -226,7 +226,7 @@ struct CommitRequest {
 
 pub(super) async fn commit(context: Context, body: Bytes) -> Result<Json<Value>> {
     let instance = consumer::find(&context).await?;
-    // Clients name the last record that they processed, and Kafka stores the next.
+    // Clients pass the offset of the last processed record, whereas Kafka stores the next offset.
     let commit = |given: Offset| match given.offset.0.checked_add(1) {
         Some(offset @ 0..) => Ok(Commit {
             partition: (given.topic, given.partition.0),
@@ -288,7 +288,7 @@ pub(super) async fn seek(context: Context, body: Bytes) -> Result<StatusCode> {
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// An empty list means all assigned partitions.
+/// Seeks partitions to their beginning or end. An empty list means all assigned partitions.
 pub(super) async fn seek_to(context: Context, body: Bytes, end: i64) -> Result<StatusCode> {
     let (instance, mut partitions) = (consumer::find(&context).await?, partitions(&body)?);
     if partitions.is_empty() {

@@ -28,7 +28,7 @@ struct Request<'a> {
     value_schema_id: Option<Lenient<u32>>,
 }
 
-/// A misspelled `value` must not become a tombstone.
+/// Rejects unknown fields, so that a misspelled `value` does not become a tombstone.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Record<'a> {

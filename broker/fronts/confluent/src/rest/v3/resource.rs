@@ -14,7 +14,7 @@ const MAX_LIST_BYTES: usize = 64 << 20;
 
 pub(super) type Reply = Result<Json<Box<RawValue>>>;
 
-/// A resource's URL and name, and the IDs of it and its parents.
+/// A resource's URL and name, with its own ID and those of its parents.
 #[derive(Clone)]
 pub(super) struct Resource {
     pub(super) url: String,
@@ -73,7 +73,7 @@ impl Resource {
         json!({"related": format!("{}{path}", self.url)})
     }
 
-    /// `fields` is an object.
+    /// Adds the kind, metadata and IDs to `fields`, which must be a JSON object.
     pub(super) fn describe(&self, kind: &str, mut fields: Value) -> Value {
         fields["kind"] = kind.into();
         fields["metadata"] = json!({"self": self.url, "resource_name": self.name});
@@ -83,7 +83,7 @@ impl Resource {
         fields
     }
 
-    /// A collection below this resource, or its first item if the request names one.
+    /// Renders a collection below this resource or, if `is_item`, only its first item.
     pub(super) fn list(
         &self,
         path: &str,

@@ -23,13 +23,13 @@ use crate::session::token::Token;
 
 #[derive(Default)]
 pub(crate) struct Options {
-    /// How long it waits for the next read.
+    /// How long the subscription stays alive without a reader.
     pub(crate) keep: Duration,
     /// The client ID of an MQTT session.
     pub(crate) name: Option<String>,
     /// The NATS queue group, which permissions may name.
     pub(crate) group: Option<String>,
-    /// Its members compete for live messages, so one that it has received must not be discarded.
+    /// Group members compete for live messages, so a message that has been received must not be discarded.
     pub(crate) is_shared: bool,
     /// The next subscription gets the messages that this one leaves unsettled.
     pub(crate) is_durable: bool,
@@ -52,10 +52,10 @@ pub(crate) enum Command {
 
 pub(crate) struct Reader {
     pub(super) mode: Mode,
-    /// The last delivery that it has seen.
+    /// Number of the last delivery that the reader has seen.
     pub(super) after: Option<u64>,
     pub(super) has_gap: bool,
-    /// When a poll is answered at the latest.
+    /// Deadline for responding to a long poll.
     pub(super) deadline: Instant,
     pub(super) batches: mpsc::Sender<Box<Result<Batch>>>,
 }
@@ -65,12 +65,12 @@ pub(crate) struct Handle {
     pub(crate) token: Token,
     /// The path of the request that created it.
     pub(crate) path: Arc<str>,
-    /// Boxed, because a channel allocates room for 32 items at once.
+    /// Boxed, because a channel allocates slots for 32 items at once.
     commands: mpsc::Sender<Box<Command>>,
 }
 
 impl Handle {
-    /// `None` if the subscription has ended.
+    /// Sends a command and waits for its reply. Returns `None` if the subscription has ended.
     pub(crate) async fn ask<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Option<Result<T>> {
         let (reply, answer) = oneshot::channel();
         self.commands.send(Box::new(command(reply))).await.ok()?;
@@ -84,16 +84,16 @@ struct Subscription {
     options: Options,
     reader: Option<Reader>,
     ledger: Ledger,
-    /// For a replay, that of the last delivery.
+    /// For a replay, the stream position of the last delivery.
     position: Option<u64>,
     is_unsubscribed: bool,
     kept_until: Instant,
     next_progress: Option<Instant>,
     access: Arc<Access>,
     principal: Principal,
-    /// That of the users, as of `principal`.
+    /// The [`Access`] generation for which `principal` was last renewed.
     generation: u64,
-    /// Unread messages that arrived under earlier permissions; `None` before the first reload.
+    /// Number of unread messages that arrived under earlier permissions; `None` before the first reload.
     unchecked: Option<usize>,
 }
 
@@ -153,7 +153,7 @@ pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Han
     Ok(handle)
 }
 
-// The futures that an idle subscription does not wait in are boxed, which keeps its task small.
+// Futures that an idle subscription does not await are boxed, which keeps its task small.
 impl Subscription {
     async fn run(
         mut self: Box<Self>,
@@ -179,7 +179,7 @@ impl Subscription {
         }
     }
 
-    /// Returns who has closed the subscription, unless it expired.
+    /// Runs until the subscription is closed or expires. Returns the reply channel of the `Close` command, or `None` on expiry.
     async fn work(&mut self, mut commands: mpsc::Receiver<Box<Command>>) -> Result<Option<Reply<()>>> {
         loop {
             Box::pin(self.maintain_leases()).await?;
@@ -257,14 +257,14 @@ impl Subscription {
     }
 }
 
-/// An error also ends the subscription.
+/// Sends `outcome` as the reply and propagates its error, which ends the subscription.
 fn answer<T>(reply: Reply<T>, outcome: Result<T>) -> Result<()> {
     let error = outcome.as_ref().err().cloned();
     let _ = reply.send(outcome);
     error.map_or(Ok(()), Err)
 }
 
-/// Completes when the reader has gone or, if it `is_blocked`, has taken its last batch.
+/// Completes when the reader disconnects or, if `is_blocked`, when it has consumed its pending batch.
 async fn reader_changed(reader: Option<&Reader>, is_blocked: bool) {
     match reader {
         Some(reader) if is_blocked => drop(reader.batches.reserve().await),

@@ -1,4 +1,4 @@
-//! Handing a subscription's messages to its reader.
+//! Delivers a subscription's messages to its reader.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 
 /// How long a poll that has a message waits for more.
 const LINGER: Duration = Duration::from_millis(25);
-/// Frames that are handled before commands get their turn.
+/// Maximum number of frames to receive before handling commands again.
 const FRAMES_PER_TURN: usize = 4096;
 
 type Verdicts = Vec<(u64, Verdict)>;
@@ -38,7 +38,8 @@ impl Subscription {
         }
     }
 
-    /// Sends the reader what is due. Returns whether more must wait until it has taken that.
+    /// Sends the reader a batch if one is due. Returns whether further batches must wait until the reader has consumed the
+    /// pending one.
     pub(super) async fn serve(&mut self) -> Result<bool> {
         for _ in 0..FRAMES_PER_TURN {
             if self.source.inbox().is_full() || self.source.receive().now_or_never().transpose()?.is_none() {
@@ -75,7 +76,7 @@ impl Subscription {
         } else {
             (missed, Vec::new())
         };
-        // The acknowledgements may have taken effect although they failed, so the reader gets the messages in any case.
+        // The acknowledgements may have taken effect despite an error, so send the messages to the reader regardless.
         let settled = self.source.settle(&acks).await;
         self.send(deliveries);
         settled?;
@@ -85,12 +86,12 @@ impl Subscription {
         Ok(mode.is_stream)
     }
 
-    /// How many messages the reader takes now.
+    /// Returns how many more messages the reader can accept.
     fn room(&self, mode: Mode) -> usize {
         usize::from(mode.max).saturating_sub(if mode.is_stream { self.ledger.leased() } else { 0 })
     }
 
-    /// Asks a stream for more, and decides whether to send a batch now.
+    /// Pulls more messages if the source is a stream, and decides whether to send a batch now.
     async fn is_due(&mut self) -> Result<bool> {
         let room = self.reader.as_ref().map_or(0, |reader| self.room(reader.mode));
         let Some(reader) = &mut self.reader else {
@@ -119,7 +120,7 @@ impl Subscription {
         })
     }
 
-    /// The next batch, and the acknowledgements that need no reader.
+    /// Returns the next batch, and the automatic acknowledgements for it.
     fn take(&mut self, mode: Mode) -> Result<(Vec<Delivery>, Verdicts)> {
         let (mut deliveries, mut acks, mut bytes, room) = (Vec::new(), Vec::new(), 0, self.room(mode));
         let takes_all_live = self.is_unsubscribed && self.options.is_shared;
@@ -166,7 +167,7 @@ impl Subscription {
             cursor,
             has_gap: std::mem::take(&mut reader.has_gap),
         };
-        // If the reader has just gone, the leases and the history cover the batch.
+        // If the reader has just disconnected, the batch remains recoverable through its leases and the history.
         let _ = reader.batches.try_send(Box::new(Ok(batch)));
         self.reader = Some(reader);
     }
@@ -184,7 +185,8 @@ impl Subscription {
         Ok(self.source.requeue_unread().await?)
     }
 
-    /// The source applies new permissions to what it receives from now on. This covers what is already here.
+    /// Rechecks buffered messages after a configuration reload. The source applies the new permissions only to messages that it
+    /// receives later.
     fn apply_reload(&mut self) -> Result<()> {
         let generation = self.access.generation();
         if std::mem::replace(&mut self.generation, generation) != generation {
@@ -196,7 +198,8 @@ impl Subscription {
         Ok(())
     }
 
-    /// A stored message cannot be skipped here, so it ends the subscription; the broker then decides about it.
+    /// Checks a message that may predate a reload. A forbidden stored message cannot be skipped here, so it ends the
+    /// subscription and returns to the broker.
     fn is_still_permitted(&mut self, message: &Message) -> Result<bool> {
         let Some(unchecked) = &mut self.unchecked else {
             return Ok(true);

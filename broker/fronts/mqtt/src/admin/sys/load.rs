@@ -1,11 +1,11 @@
-//! How much goes through a minute, on average over the last 1, 5 and 15 minutes.
+//! Per-minute rates, as moving averages over 1, 5 and 15 minutes.
 
 use std::time::Duration;
 
-/// Minutes that averages are over, and how `$SYS` topics call them.
+/// The averaging windows in minutes, with their names in `$SYS` topics.
 pub(super) const SPANS: [(f64, &str); 3] = [(1.0, "1min"), (5.0, "5min"), (15.0, "15min")];
 
-/// What one counter did lately.
+/// A counter's last value and its average rates.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Load {
     count: u64,
@@ -13,8 +13,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// The counter has this value, so long after the last time. Each look counts with its share of time, so it does not matter how
-    /// often anybody looks.
+    /// Updates the averages with the counter's value, `elapsed` after the previous update. Samples are weighted by time, so the
+    /// update frequency does not matter.
     pub(super) fn update(&mut self, count: u64, since: Duration) {
         let minutes = since.as_secs_f64() / 60.0;
         if minutes <= 0.0 {
@@ -44,7 +44,7 @@ mod tests {
                 assert!((90.0..100.1).contains(&average), "{load:?}");
             }
         }
-        // Nothing more comes.
+        // The traffic stops.
         seldom.update(6_000, Duration::from_secs(600));
         assert!(
             seldom.a_minute[0] < 0.1 && seldom.a_minute[2] > 40.0,

@@ -1,7 +1,7 @@
-//! `$SYS/broker/...`: what dashboards know of mosquitto, for MQTT clients of this node that subscribe to it.
+//! Mosquitto-compatible `$SYS/broker/...` topics, for this node's MQTT subscribers.
 //!
-//! Nothing of it is stored, and it is no message of the core: who subscribes to everything by NATS does not see it. While nobody
-//! subscribes, nothing is counted for it.
+//! The values are not stored and bypass the core, so a NATS wildcard subscriber does not receive them. They are computed only
+//! while there are subscribers.
 
 mod load;
 mod values;
@@ -28,18 +28,18 @@ use crate::consume::outbox;
 use crate::front::Front;
 
 const PREFIX: &[u8] = b"$SYS.";
-/// How often the interval is looked at while it is 0: a reload may change it.
+/// Interval for rechecking `sys_interval_ms` while it is 0, since a reload can change it.
 const OFF: Duration = Duration::from_secs(1);
-/// All clients are looked at for each value.
+/// Minimum time between two samples, because each one iterates over all clients.
 const SHORTEST_MS: u64 = 100;
 
-/// What the front knows of who watches.
+/// Node-wide state of the `$SYS` topics.
 pub(crate) struct Sys {
     start: Instant,
-    /// Somebody subscribes, or did lately.
+    /// Whether there is, or recently was, a subscriber.
     is_watched: AtomicBool,
     loads: Mutex<Loads>,
-    /// What was said last, and when.
+    /// The most recent sample and its time.
     said: tokio::sync::Mutex<Option<(Instant, Arc<[Message]>)>>,
 }
 
@@ -61,13 +61,13 @@ impl Sys {
     }
 }
 
-/// Subscriptions, as subjects have them.
+/// Subscriptions, each as its subject filters and options.
 type Wanted = [(Vec<Vec<u8>>, Options)];
 
-/// Connections of one worker that have subscriptions to `$SYS` topics.
+/// A worker's connections that subscribe to `$SYS` topics.
 pub(crate) type Watchers = RefCell<HashSet<u64>>;
 
-/// A subscription has begun.
+/// Registers the connection if the new subscription covers `$SYS` topics.
 #[inline]
 pub(crate) fn subscribed(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects) {
     let is_watched = |filter: &Vec<u8>| filter.starts_with(PREFIX);
@@ -82,7 +82,7 @@ pub(crate) fn subscribed(connection: &Connection, conn: &Rc<Conn>, subjects: &Su
     }
 }
 
-/// Shows a new subscriber how things are. It is not told of later changes by this.
+/// Sends the current values to a new subscriber, like retained messages. Periodic updates come from [`run`].
 pub(crate) fn greet(connection: &Connection, wanted: &Wanted) {
     let mut filters = wanted.iter().flat_map(|(filters, _)| filters);
     let front = &connection.local.front;
@@ -103,7 +103,7 @@ pub(crate) fn greet(connection: &Connection, wanted: &Wanted) {
     });
 }
 
-/// Tells those who subscribe again and again, for as long as there is a front.
+/// Publishes the values periodically, until the frontend is dropped.
 pub(crate) async fn run(front: Weak<Front>) {
     loop {
         let interval_ms = match front.upgrade() {
@@ -127,7 +127,7 @@ pub(crate) async fn run(front: Weak<Front>) {
     }
 }
 
-/// What is said now. All who ask at once are told the same: each look goes through all clients.
+/// Returns the current values. Concurrent callers share one sample, because sampling iterates over all clients.
 async fn messages(front: &Front) -> Arc<[Message]> {
     let asked = Instant::now();
     let mut said = front.sys.said.lock().await;
@@ -143,7 +143,7 @@ async fn messages(front: &Front) -> Arc<[Message]> {
     messages
 }
 
-/// What there is to say, as if it had been retained.
+/// Samples the values and wraps them as retained messages.
 async fn look_up(front: &Front) -> Arc<[Message]> {
     let values = values::now(front).await.into_iter();
     let message = |(topic, value): (String, String)| {
@@ -163,7 +163,7 @@ async fn look_up(front: &Front) -> Arc<[Message]> {
     values.map(message).collect()
 }
 
-/// Gives the messages to all who subscribe on this worker; whether there are any.
+/// Delivers the messages to this worker's subscribers. Returns whether there are any.
 fn tell(messages: &[Message]) -> bool {
     let Some(local) = Local::current() else {
         return false;
@@ -194,7 +194,8 @@ fn tell(messages: &[Message]) -> bool {
     is_watched
 }
 
-/// Writes a message to a client that wants it and may have it. `is_new`: it has subscribed just now.
+/// Writes a message to a client if it matches one of `subscriptions` and is permitted. `is_new` marks the initial delivery after
+/// subscribing.
 fn give(connection: &Connection, conn: &Rc<Conn>, message: &Message, wanted: &Wanted, is_new: bool) {
     let matches = |(filters, _): &&(Vec<Vec<u8>>, Options)| {
         filters

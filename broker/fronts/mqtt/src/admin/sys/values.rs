@@ -1,4 +1,4 @@
-//! The topics below `$SYS/broker/` and their values, as mosquitto writes them.
+//! The topics under `$SYS/broker/` and their values, in Mosquitto's format.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use crate::admin::summary::{self, Held, Here};
 use crate::front::{Counts, Front};
 
 const PREFIX: &str = "$SYS/broker/";
-/// Averages do not change sooner.
+/// Minimum time between two updates of the averages.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What averages are kept of.
+/// The moving averages of the counters in [`LOADS`], and the time of their last update.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Loads {
     at: Instant,
@@ -60,7 +60,7 @@ impl Loads {
     }
 }
 
-/// All topics with their values now.
+/// Samples all topics and their current values.
 pub(super) async fn now(front: &Front) -> Vec<(String, String)> {
     let (here, held) = (summary::here(front).await, summary::held(front).await);
     let counts = &front.counts;

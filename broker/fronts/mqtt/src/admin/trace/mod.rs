@@ -1,7 +1,7 @@
-//! The packets of one client, both ways, for whoever asked to see them.
+//! Packet tracing of one client, in both directions.
 //!
-//! On each worker, [`Spies`] know which connections are looked at. While nobody looks at any, a read and a write cost one look at
-//! a flag. What is seen goes through a queue with a bound to a task that puts it into words and sends it ([`run`]).
+//! On each worker, [`WorkerTraces`] tracks the traced connections. While there are none, a read or write costs one flag check.
+//! Captured packets go through a bounded queue to a task that decodes and publishes them ([`run`]).
 
 mod packet;
 mod reader;
@@ -25,26 +25,26 @@ use crate::connection::{Connection, Local, WithClient};
 pub(crate) use packet::version_name;
 pub(crate) use run::{Traces, begin};
 
-/// Bytes of a packet that are looked at, without and with its payload.
+/// Bytes captured per packet, without and with payloads.
 const HEAD_BYTES: usize = 1 << 10;
 const PAYLOAD_BYTES: usize = 16 << 10;
-/// Packets of a connection that wait until it is known whose it is.
+/// Maximum number of packets buffered for a connection until its account is known.
 const HELD: usize = 16;
 
-/// Somebody who looks at a client.
+/// An active trace of one client ID.
 pub(crate) struct Watch {
-    /// Tells it from others.
+    /// Unique among this node's traces.
     number: u64,
     client_id: Box<str>,
-    /// Only clients of this account; `None`: of all.
+    /// Restricts the trace to one account.
     account: Option<AccountId>,
     with_payload: bool,
     seen: mpsc::Sender<Seen>,
-    /// Packets that came too fast.
+    /// Number of events dropped because the queue was full.
     lost: AtomicU64,
 }
 
-/// Something that happened on a connection.
+/// A packet or close captured on a traced connection.
 struct Seen {
     at: SystemTime,
     conn: u64,
@@ -81,7 +81,7 @@ impl Watch {
     }
 }
 
-/// One connection that somebody looks at.
+/// Captures the packets of one connection for one trace.
 struct Spy {
     watch: Arc<Watch>,
     conn: u64,
@@ -89,7 +89,7 @@ struct Spy {
     version: Version,
     from_client: Splitter,
     to_client: Splitter,
-    /// What came before it was known whose client it is.
+    /// Events captured before the connection's account is known.
     held: Option<Vec<Seen>>,
 }
 
@@ -134,7 +134,7 @@ impl Spy {
     }
 }
 
-/// Who looks at connections of one worker.
+/// The active traces and traced connections of one worker.
 #[derive(Default)]
 pub(crate) struct Spies {
     is_on: Cell<bool>,
@@ -160,7 +160,7 @@ impl Spies {
             let place = (pair.conn.id(), pair.connection.facts.peer);
             if let Some(version) = version {
                 let mut spy = Spy::new(watch, place, version);
-                // The first of these may have been written in part.
+                // Skip the pending output, whose first packet may be partly written already.
                 spy.to_client = Splitter::after(pair.conn.pending_bytes());
                 self.spies.borrow_mut().push(spy);
             }
@@ -174,11 +174,11 @@ impl Spies {
         self.is_on.set(!watches.is_empty());
     }
 
-    /// These bytes came, and were handled.
+    /// Captures bytes that were read and processed.
     #[cold]
     pub(crate) fn took(&self, connection: &Connection, conn: u64, bytes: &[u8]) {
         let mut spies = self.spies.borrow_mut();
-        // Only CONNECT says who somebody is.
+        // A new connection can be matched to a trace only by the client ID in its CONNECT.
         if !spies.iter().any(|spy| spy.conn == conn)
             && let Ok(Parsed::Packet(Packet::Connect(connect), _)) = parse(bytes, None, usize::MAX)
         {
@@ -196,12 +196,12 @@ impl Spies {
         its.for_each(|spy| spy.feed(bytes, true));
     }
 
-    /// So many of these bytes were written.
+    /// Captures the first `count` bytes of `slices`, which were written.
     #[cold]
     pub(crate) fn gave(&self, connection: &Connection, slices: &[IoSlice<'_>], mut count: usize) {
         let Some(conn) = connection.conn() else { return };
         let mut spies = self.spies.borrow_mut();
-        // The first answer comes when it is known whose client it is, or that it is nobody's.
+        // By the first write, authentication has either set the account or failed.
         spies.retain_mut(|spy| {
             let is_its = spy.watch.account.is_none_or(|only| only == conn.account());
             if spy.conn != conn.id() || spy.held.is_none() {
@@ -221,7 +221,7 @@ impl Spies {
         }
     }
 
-    /// The connection has ended.
+    /// Records the close and stops tracing the connection.
     pub(crate) fn closed(&self, conn: u64, why: &str) {
         if !self.are_on() {
             return;

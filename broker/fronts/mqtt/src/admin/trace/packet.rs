@@ -1,16 +1,16 @@
-//! A packet in words.
+//! Decodes captured packets for display.
 
 use serde::Serialize;
 use wire_mqtt::{ReasonCode, Version};
 
 use super::reader::{Reader, id};
 
-/// What a packet says. What it does not say is left out.
+/// The decoded fields of a packet. Those it does not have are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Said {
-    /// `PUBLISH`.
+    /// The packet type, such as `PUBLISH`.
     pub(super) packet: &'static str,
-    /// Its length, with its head.
+    /// Total length, including the fixed header.
     pub(super) bytes: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<u16>,
@@ -28,7 +28,7 @@ pub(super) struct Said {
     payload_bytes: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<String>,
-    /// Reason codes, each with its words.
+    /// Reason codes with their names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     codes: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,7 +48,7 @@ struct Filter {
     qos: Option<u8>,
 }
 
-/// Never a password.
+/// The fields of CONNECT, except the password.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 struct Connect {
     client_id: String,
@@ -85,7 +85,6 @@ const NAMES: [&str; 16] = [
     "AUTH",
 ];
 
-/// What a version is called.
 pub(crate) fn version_name(version: Version) -> &'static str {
     match version {
         Version::V3_1 => "3.1",
@@ -94,7 +93,7 @@ pub(crate) fn version_name(version: Version) -> &'static str {
     }
 }
 
-/// Puts a packet into words. `head` is its beginning, `bytes` its length.
+/// Decodes a packet of length `bytes`, given its captured prefix `head`.
 pub(super) fn describe(head: &[u8], bytes: usize, version: Version, with_payload: bool) -> Said {
     let first = head.first().copied().unwrap_or_default();
     let mut said = Said {
@@ -105,7 +104,7 @@ pub(super) fn describe(head: &[u8], bytes: usize, version: Version, with_payload
     let mut reader = Reader(head.get(1..).unwrap_or_default());
     if reader.length().is_some() {
         let missing = bytes - head.len().min(bytes);
-        // What is missing ends the description, and nothing else.
+        // A truncated packet keeps the fields decoded so far.
         let _ = said.read(first, reader, (version, missing), with_payload);
     }
     said
@@ -147,7 +146,7 @@ impl Said {
             }
             4..=7 => {
                 self.id = Some(reader.u16()?);
-                // Without a code, all is well.
+                // An omitted reason code means success.
                 self.add_code(reader.u8().unwrap_or_default());
                 self.read_reason(reader)?;
             }
@@ -228,7 +227,7 @@ impl Said {
     }
 }
 
-/// CONNACK before MQTT 5 has codes of its own.
+/// Formats a CONNACK return code of MQTT 3, which differs from the reason codes of MQTT 5.
 fn return_code(code: u8) -> String {
     let words = match code {
         0 => "Accepted",
@@ -271,7 +270,7 @@ mod tests {
                 ..Said::default()
             }
         );
-        // Its end did not pass.
+        // Only the beginning of this packet was captured.
         let cut = describe(b"\x30\xc8\x01\x00\x01a", 203, Version::V3_1_1, false);
         assert_eq!((cut.payload_bytes, cut.payload), (Some(197), None));
     }

@@ -1,6 +1,6 @@
-//! Reads packets of which the end may be missing: what is there is shown.
+//! A lenient reader for packets that may be truncated.
 
-/// What is left of a packet.
+/// The unread remainder of a packet.
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
@@ -37,7 +37,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// A field with its length before it, as far as it is there.
+    /// Reads a length-prefixed field, or as much of it as was captured.
     pub(super) fn field(&mut self) -> Option<&'a [u8]> {
         let length = usize::from(self.u16()?);
         self.take(length.min(self.0.len()))
@@ -48,13 +48,13 @@ impl<'a> Reader<'a> {
             .map(|field| String::from_utf8_lossy(field).into_owned())
     }
 
-    /// Goes past the properties, and returns them.
+    /// Consumes the property block and returns a reader for it.
     pub(super) fn properties(&mut self) -> Option<Self> {
         let length = self.length()?;
         self.take(length.min(self.0.len())).map(Self)
     }
 
-    /// The value of a property, where these are properties.
+    /// Finds a property's value. The reader must come from [`Self::properties`].
     pub(super) fn property(mut self, wanted: u8) -> Option<&'a [u8]> {
         loop {
             let id = self.u8()?;

@@ -1,4 +1,4 @@
-//! Sends what is seen of a client to whoever asked, for as long as that one listens.
+//! Publishes a client's trace events to the requester, for as long as it listens.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,21 +18,21 @@ use super::packet::{Said, describe};
 use super::{Seen, Watch, What};
 use crate::connection::Local;
 
-/// Traces of a node at once.
+/// Maximum number of concurrent traces on a node.
 const MAX_TRACES: usize = 16;
-/// Packets of a trace that wait to be put into words; more are counted and left out.
+/// Capacity of a trace's event queue. Further events are counted and dropped.
 const WAITING: usize = 256;
-/// How often it is looked whether somebody still listens.
+/// Interval for checking that the requester is still subscribed.
 const LOOK: Duration = Duration::from_secs(1);
-/// A trace ends when nobody has asked for it for so long: whoever listens asks again every few seconds.
+/// A trace ends if it is not renewed within this time. Listeners renew every few seconds.
 const LISTENS: Duration = Duration::from_secs(16);
-/// Topics with numbers that are remembered.
+/// Maximum number of topic aliases remembered per trace.
 const MAX_ALIASES: usize = 1_024;
 
-/// Where traces go: the subjects that listeners have of their own.
+/// This node's active traces.
 #[derive(Default)]
 pub(crate) struct Traces {
-    /// When each was asked for last.
+    /// Time of the last renewal, by the listener's subject.
     open: Mutex<HashMap<Box<[u8]>, Instant>>,
     last: AtomicU64,
 }
@@ -46,7 +46,7 @@ impl Traces {
         self.open().get(to).is_some_and(|asked| asked.elapsed() < LISTENS)
     }
 
-    /// The message is a part of a trace. Whoever is traced may get it too, and that is not told again.
+    /// Whether the packet carries a trace event. The traced client may receive those too, and tracing them would loop.
     fn is_own(&self, said: &Said) -> bool {
         let mut subject = Vec::new();
         let topic = said.topic.as_deref().unwrap_or_default();
@@ -61,22 +61,22 @@ struct Event<'a> {
     node: &'a str,
     address: String,
     connection: u64,
-    /// `in`: from the client; `out`: to it.
+    /// `in` for packets from the client, `out` for packets to it.
     #[serde(skip_serializing_if = "str::is_empty")]
     direction: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     closed: Option<&'a str>,
     #[serde(flatten)]
     said: Option<Said>,
-    /// Packets before this one that came too fast to be shown.
+    /// Number of events dropped before this one because the queue was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_out: Option<u64>,
 }
 
-/// Begins a trace; it is at work when this returns. `Ok(false)`: it was already.
+/// Starts a trace, which is active on all workers when this returns. Returns `Ok(false)` if it only renewed a running one.
 ///
 /// # Errors
-/// There are too many.
+/// The limit on concurrent traces is reached.
 pub(crate) async fn begin(
     traces: &Arc<Traces>,
     node: &Arc<Node>,
@@ -130,7 +130,7 @@ pub(crate) async fn begin(
     Ok(true)
 }
 
-/// Returns when nobody listens any more.
+/// Publishes events until the trace is no longer renewed or its listener unsubscribes.
 async fn send(
     traces: &Traces,
     (node, name): (&Node, &str),
@@ -189,7 +189,7 @@ fn event<'a>(name: &'a str, seen: &'a Seen, watch: &Watch) -> Event<'a> {
     }
 }
 
-/// Puts in the topic that a number stands for, if it was given while somebody looked.
+/// Fills in the topic of an aliased PUBLISH, if the alias was defined during the trace.
 fn resolve(
     topics: &mut HashMap<(u64, bool, u16), String>,
     (conn, is_from_client): (u64, bool),

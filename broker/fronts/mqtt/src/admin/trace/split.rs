@@ -1,24 +1,24 @@
-//! A stream of bytes as packets, of which only the beginning is kept.
+//! Splits a byte stream into packets, keeping only a prefix of each.
 
-/// Bytes of a packet's head at most: its type, and a length of up to four.
+/// Maximum size of the Remaining Length field.
 const MAX_LENGTH_BYTES: usize = 4;
 
-/// Cuts what goes one way on a connection into packets, wherever it was cut before.
+/// Splits one direction of a connection into packets, regardless of read and write boundaries.
 #[derive(Debug, Default)]
 pub(super) struct Splitter {
-    /// Bytes that still come before the first whole packet.
+    /// Bytes to skip before the first packet boundary.
     skip: usize,
-    /// The beginning of the packet that is passing.
+    /// The captured prefix of the current packet.
     head: Vec<u8>,
     passed: usize,
-    /// Its length; 0: not known yet.
+    /// Total length of the current packet, or 0 if not known yet.
     len: usize,
-    /// This is no MQTT: nothing more is said of it.
+    /// Set after an invalid length. All further input is ignored.
     is_lost: bool,
 }
 
 impl Splitter {
-    /// `skip`: so many bytes belong to packets that began earlier.
+    /// Creates a splitter that first skips `skip` bytes of earlier packets.
     pub(super) fn after(skip: usize) -> Self {
         Self {
             skip,
@@ -26,7 +26,7 @@ impl Splitter {
         }
     }
 
-    /// Hands on each packet that is whole now: up to `most` bytes of it, and its length.
+    /// Calls `on_packet` for each completed packet, with up to `max_bytes` of it and its total length.
     pub(super) fn feed(&mut self, bytes: &[u8], most: usize, mut whole: impl FnMut(&[u8], usize)) {
         let skipped = self.skip.min(bytes.len());
         self.skip -= skipped;

@@ -1,5 +1,5 @@
-//! Our answers against those recorded from nats-server 2.14.5 (`golden/`), byte for byte: each test reads a
-//! recording back into a snapshot and renders it again.
+//! Compares responses byte for byte with recordings from nats-server 2.14.5 (`golden/`). Each test parses a recording into a
+//! snapshot and renders it again.
 
 #![allow(clippy::unwrap_used)]
 
@@ -250,7 +250,7 @@ fn accounts() {
         &accountz(&server, names.now(), &names.accounts_by_name(), None).unwrap(),
     );
 
-    // Imports of the system account's services are not built.
+    // Service imports from the system account are not supported.
     let one = recording("accountz_a").without("    \"imports\": [", "    ],");
     let detail = &one.value["account_detail"];
     let account = AccountSnapshot {
@@ -284,7 +284,7 @@ fn traffic_of_accounts() {
 #[test]
 fn servers() {
     for name in ["varz", "varz_rich"] {
-        // Flags of nats-server's own inner workings.
+        // Feature flags are internal to nats-server.
         let recording = recording(name).without("  \"feature_flags\": {", "  },");
         check(&recording, &varz(&recording.server(), &recording.requests()));
     }
@@ -292,7 +292,7 @@ fn servers() {
 
 #[test]
 fn routes() {
-    // Links of one account are not built.
+    // Per-account routes are not supported.
     let recording = recording("routez").without_line(r#"      "account": "$SYS","#);
     check(&recording, &routez(&recording.server()));
 }
@@ -318,7 +318,7 @@ fn a_server_in_a_cluster() {
     for key in ["name", "addr", "cluster_port", "urls"] {
         assert_eq!(answer["cluster"][key], recorded[key], "{key}");
     }
-    // Nothing is configured that the other keys would show.
+    // The other keys describe settings that are not configured.
     assert_eq!(answer["cluster"].as_object().unwrap().len(), 4);
     assert_eq!(answer["routes"], recording.value["routes"]);
     let of_routes = server.cluster.unwrap().traffic();
@@ -342,7 +342,7 @@ fn metrics_of_other_nodes() {
         text.contains(&format!("mainstem_peer_up{{peer=\"{id}\"}} 0\n")),
         "{text}"
     );
-    // Two of one name are two series.
+    // Two peers with the same name get separate series.
     let cluster = server.cluster.as_mut().unwrap();
     cluster.routes[0].remote_id = "7".to_owned();
     cluster.routes[1].remote_name = cluster.routes[0].remote_name.clone();
@@ -421,7 +421,7 @@ fn queries_of_healthz() {
     );
 }
 
-/// A source that plays recordings.
+/// A source that serves the recordings.
 struct Recordings;
 
 impl MonitorSource for Recordings {

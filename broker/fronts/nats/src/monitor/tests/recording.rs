@@ -1,4 +1,4 @@
-//! Recorded answers of nats-server, read back into snapshots.
+//! Parses recorded nats-server responses into snapshots.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,7 +17,7 @@ pub(crate) struct Recording {
 
 macro_rules! recordings {
     ($($name:literal),* $(,)?) => {
-        /// The recording of this name. Go escapes three characters that JSON leaves alone.
+        /// Loads a recording, undoing Go's escaping of `<`, `>` and `&`.
         pub(crate) fn recording(name: &str) -> Recording {
             let (name, text) = match name {
                 $($name => ($name, include_str!(concat!("../golden/", $name, ".json"))),)*
@@ -78,7 +78,7 @@ fn millis(nanos: &Value) -> u64 {
     number(nanos) / 1_000_000
 }
 
-/// A time of 2026 or later in RFC 3339, by counting days.
+/// Parses an RFC 3339 timestamp in UTC, by counting the days since 1970.
 pub(super) fn time(value: &Value) -> SystemTime {
     let text = value.as_str().unwrap();
     let part = |from: usize, to: usize| text[from..to].parse::<u64>().unwrap();
@@ -136,7 +136,7 @@ pub(super) fn account(name: &str, interest: InterestSnapshot) -> AccountSnapshot
 }
 
 impl Recording {
-    /// Without the lines from `first` up to the next that is `last`.
+    /// Removes the lines from `first` through the next line equal to `last`.
     pub(super) fn without(mut self, first: &str, last: &str) -> Self {
         let mut skipping = false;
         let kept = self.text.lines().filter(|line| {
@@ -149,7 +149,7 @@ impl Recording {
         self
     }
 
-    /// Without each of these lines.
+    /// Removes every line equal to `removed`.
     pub(super) fn without_line(mut self, left_out: &str) -> Self {
         let kept = self.text.lines().filter(|line| *line != left_out);
         self.text = kept.collect::<Vec<_>>().join("\n");
@@ -286,7 +286,7 @@ impl Recording {
             .collect()
     }
 
-    /// The counts by path, whose names must live as long as the program.
+    /// The recorded request counts by path. Paths come from a fixed list because the keys must be `'static`.
     pub(super) fn requests(&self) -> BTreeMap<&'static str, u64> {
         let known = [
             "/",

@@ -57,7 +57,7 @@ impl Rule {
         subjects_of_filter(&self.filter).unwrap_or_default()
     }
 
-    /// A `pattern` rule as it applies to a user, if it does.
+    /// Specializes a `pattern` rule for a user. Returns `None` if it does not apply to that user.
     fn for_user(&self, user: Option<&str>) -> Option<Self> {
         match user {
             None if self.filter.contains("%u") => None,

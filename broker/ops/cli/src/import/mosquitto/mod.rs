@@ -13,7 +13,7 @@ use super::{is_word, permissions_yaml, quoted};
 /// The names of all generated roles start with this.
 pub const ROLE_PREFIX: &str = "mosquitto-";
 const ANONYMOUS: &str = "mosquitto-anonymous";
-/// What mosquitto allows without an ACL file.
+/// The ACL equivalent to mosquitto's behavior without an ACL file.
 const DEFAULT_ACL: Source<'static> = Source {
     path: "default ACL",
     text: "pattern readwrite #\npattern read $SYS/#",
@@ -87,7 +87,7 @@ impl<'a> Import<'a> {
         import.warnings.extend(skipped);
         for (name, hash) in hashes {
             let yaml = permissions_yaml(&rules.permissions(Some(name), &mut import.warnings), 6);
-            // A role is named after its rules, so that a user cannot end up with those of an earlier import.
+            // Name each role by a hash of its rules, so that a user cannot get the rules of an earlier import.
             let mut hasher = DefaultHasher::new();
             hasher.write(yaml.as_bytes());
             let role = format!("{ROLE_PREFIX}{:016x}", hasher.finish());

@@ -13,7 +13,7 @@ use self::permissions::Translator;
 use super::{is_word, permissions_yaml, quoted};
 
 pub(crate) const DEFAULT_VHOST: &str = "/";
-/// The role for each of RabbitMQ's tags. The first that a user has counts.
+/// The role for each RabbitMQ user tag. The first entry that matches one of a user's tags applies.
 const ROLES: [(&str, Role); 4] = [
     ("administrator", Role::Administrator),
     ("policymaker", Role::Administrator),
@@ -77,7 +77,7 @@ pub(crate) fn auth_yaml(
         if let Some((_, role)) = ROLES.iter().find(|(tag, _)| has_tag(user, tag)) {
             yaml += &format!("      admin_role: {role}\n");
         }
-        // The first is the user's own account, which clients select with `/`.
+        // Put `/` first: the first entry becomes the user's own account, which clients select with `/`.
         entries.sort_by_key(|(_, entry)| vhost_of(entry) != DEFAULT_VHOST);
         for (index, (account, entry)) in entries.into_iter().enumerate() {
             let (lead, indent) = match index {
@@ -111,7 +111,7 @@ pub(crate) fn auth_yaml(
     format!("{head}  users:\n{yaml}")
 }
 
-/// Each user's accounts, with its item of `permissions` there.
+/// Each user's accounts, each with the user's `permissions` entry for it.
 fn entries_by_user<'a>(
     definitions: &'a Value,
     accounts: &BTreeMap<&str, &'a str>,

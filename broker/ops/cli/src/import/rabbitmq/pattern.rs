@@ -10,14 +10,14 @@ const MAX_CLASS_BYTES: usize = 16;
 /// Syntax that both PCRE and the regex crate accept, with different meanings.
 const AMBIGUOUS: [&str; 8] = ["*+", "++", "?+", "}+", "&&", "~~", r"\<", r"\>"];
 
-/// The default matches nothing.
+/// A parsed permission regex. The default value matches nothing.
 #[derive(Default)]
 pub(super) struct Pattern {
     regex: Option<Regex>,
     pub names: Vec<String>,
     /// Every longer name that starts with one of these matches.
     pub prefixes: Vec<String>,
-    /// The regex can also match what is in neither list.
+    /// The regex may also match names that neither list covers.
     pub is_partial: bool,
 }
 

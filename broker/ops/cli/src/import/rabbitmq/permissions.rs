@@ -37,7 +37,7 @@ struct Grant {
 
 pub(super) struct Translator<'a> {
     pub definitions: &'a Value,
-    /// An item of the file's `permissions`.
+    /// One entry of the definitions file's `permissions` array.
     pub entry: &'a Value,
     pub warnings: &'a mut Vec<String>,
 }
@@ -104,7 +104,8 @@ impl<'a> Translator<'a> {
         all
     }
 
-    /// A name is one token, so a pattern for some names has to become a list of them.
+    /// Translates a pattern into queue and exchange subjects. A name is a single subject token, so a pattern that matches only
+    /// some names is expanded into a list.
     fn resources(&mut self, right: &str, pattern: &Pattern) -> Grant {
         let mut grant = Grant::default();
         if pattern.matches_all() {
@@ -143,7 +144,7 @@ impl<'a> Translator<'a> {
         grant
     }
 
-    /// `read` or `write`, restricted by topic permissions.
+    /// Translates the `read` or `write` permission, restricted by the user's topic permissions.
     fn messages(&mut self, right: &str, pattern: &Pattern) -> Grant {
         let mut grant = self.resources(right, pattern);
         if pattern.matches(TOPIC) {
@@ -154,7 +155,7 @@ impl<'a> Translator<'a> {
             let expanded = regex
                 .replace("{username}", &regex::escape(text(self.entry, "user")))
                 .replace("{vhost}", &regex::escape(vhost_of(self.entry)))
-                // A NUL stands in for the client ID until the keys are subjects.
+                // NUL is a placeholder for the client ID until the routing keys are converted to subjects.
                 .replace("{client_id}", r"\x00");
             let keys = self.pattern(&format!("topic {right}"), &expanded);
             if exchange.is_empty() || !pattern.matches(exchange) || keys.matches_all() {
@@ -176,7 +177,8 @@ impl<'a> Translator<'a> {
         grant
     }
 
-    /// `>` also matches queues, exchanges and APIs, and a deny rule can only take those away entirely.
+    /// Converts a grant to allow and deny lists. `>` also matches queue, exchange and API subjects, and a deny rule can exclude
+    /// those only entirely.
     fn finish(&mut self, right: &str, mut grant: Grant) -> SubjectPermission {
         if grant.topics.contains(ALL_TOPICS) {
             let kinds = [(&grant.queues, ALL_QUEUES), (&grant.exchanges, ALL_EXCHANGES)];
@@ -229,7 +231,7 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// The subjects of the routing keys that a pattern matches, and whether those are all.
+/// Returns the subjects for the routing keys that a pattern matches, and whether the translation is exact.
 fn topics_of(keys: &Pattern) -> (BTreeSet<String>, bool) {
     let mut is_exact = !keys.is_partial;
     let mut topics: Vec<Option<String>> = keys.names.iter().map(|key| subject_of_key(key)).collect();

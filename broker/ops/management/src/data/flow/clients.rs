@@ -16,7 +16,7 @@ use crate::data::model::{FlowKind, FlowNode};
 use crate::data::text;
 use crate::model::{Protocol, U64};
 
-/// Counting a session's backlog can take long, so only the first ones may get a figure.
+/// Time budget for counting session backlogs. Counting can be slow, so later sessions may get no lag value.
 pub(super) const COUNTING_TIME: Duration = Duration::from_millis(500);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -78,7 +78,7 @@ fn add_bridges(service: &Service, account: &Account, subject: &str, found: &mut 
                 if bridge.is_connected { "" } else { ", disconnected" }
             )),
             total: Some(U64(bridge.sent)),
-            // It stands for its session, which supplies the lag.
+            // Use the ID of the bridge's session, so that the session supplies the lag.
             ..FlowNode::new(FlowKind::Session, &bridge.session, &bridge.name)
         };
         found.connected.push((
@@ -193,7 +193,7 @@ async fn add_queue_consumers(
     }
 }
 
-/// Only a session gets its final ID here.
+/// Builds a client's flow node. Only an MQTT session gets its final ID here.
 fn describe(client: &Client<'_>, protocol: Protocol) -> FlowNode {
     let address = client.peer.to_string();
     let node = match (protocol, client.profile.name) {
@@ -217,7 +217,7 @@ pub(super) fn shared_subscription(group: &str, filter: &str, protocol: Protocol)
     }
 }
 
-/// Except in NATS, a leading wildcard does not match a `$` subject.
+/// Whether `filter` skips `subject` outside NATS, where a leading wildcard does not match a `$` subject.
 pub(super) fn skips_system(filter: &str, subject: &str) -> bool {
     subject.starts_with('$') && !filter.starts_with('$')
 }

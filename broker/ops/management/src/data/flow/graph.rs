@@ -8,7 +8,7 @@ use crate::data::model::{Flow, FlowEdge, FlowKind, FlowNode};
 
 const MAX_NODES: usize = 2000;
 
-/// How a node is reached. The entry point has the default.
+/// The edge that leads to a node. The entry point has the default value, without a parent.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct Link {
     parent: Option<String>,
@@ -49,7 +49,8 @@ pub(super) struct Graph {
 }
 
 impl Graph {
-    /// Returns the node's ID, unless the graph is full. A node that is added again only contributes figures that were missing.
+    /// Adds a node and its edge. Returns the node's ID, or `None` if the graph is full or lacks the parent. Adding a node again
+    /// only fills in missing counters.
     pub(super) fn add(&mut self, link: Link, node: FlowNode) -> Option<String> {
         let (id, count) = (node.id.clone(), self.flow.nodes.len());
         let parent = match &link.parent {

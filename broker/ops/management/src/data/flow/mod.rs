@@ -22,7 +22,7 @@ use crate::model::{Protocol, U64};
 use crate::{Result, Service};
 
 impl Service {
-    /// The flow ends at subjects, queues and topics that the actor may not read.
+    /// Builds the flow graph for a message. The graph stops at subjects, queues and topics that the actor may not read.
     pub async fn flow(&self, actor: &Actor, query: &FlowQuery) -> Result<Flow> {
         let (store, mut survey) = (self.store()?, self.survey()?);
         let Trace {
@@ -76,7 +76,7 @@ impl Service {
     }
 }
 
-/// `partitions` has the stream IDs of each durable destination.
+/// Merges the nodes' observations into the graph. `partitions` maps each durable destination to its stream IDs.
 fn add_observations(
     graph: &mut Graph,
     partitions: &HashMap<String, Vec<u64>>,

@@ -23,9 +23,9 @@ use crate::data::text;
 use crate::model::{Protocol, U64};
 use crate::{Result, Service, Store};
 
-/// Receivers of one kind that a node lists for a subject or a destination.
+/// Maximum receivers of one kind that a node lists for a subject or a destination.
 pub(super) const MAX_LISTED: usize = 100;
-/// Less than the caller waits, so that a slow part does not cost the others.
+/// Timeout for each part of an observation. It is below the caller's timeout, so one slow part does not lose the others.
 const PART_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -34,7 +34,7 @@ pub(crate) struct Observe {
     pub(super) exchange: Option<String>,
     pub(super) subjects: BTreeSet<String>,
     pub(super) queues: BTreeSet<String>,
-    /// The flow nodes by topic name.
+    /// Flow node IDs by topic name.
     pub(super) topics: BTreeMap<String, String>,
     pub(super) streams: BTreeMap<u64, Site>,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Observation {
     pub(super) measures: HashMap<u64, Measure>,
     pub(super) exchanges: Vec<(String, u64)>,
     pub(super) groups: Vec<GroupOffsets>,
-    /// These are more recent than what is stored about the same receivers.
+    /// Currently connected receivers. They take precedence over `stored` entries for the same receivers.
     pub(super) connected: Vec<(Link, FlowNode)>,
     pub(super) stored: Vec<(Link, FlowNode)>,
     pub(super) warnings: Vec<String>,
@@ -70,7 +70,7 @@ pub(super) struct GroupOffsets {
     pub(super) parent: String,
     pub(super) group: String,
     pub(super) detail: String,
-    /// By partition.
+    /// Pairs of partition and committed offset.
     pub(super) offsets: Vec<(usize, u64)>,
 }
 
@@ -84,7 +84,7 @@ impl Observation {
         self.warnings.extend(other.warnings);
     }
 
-    /// Applies [`MAX_LISTED`].
+    /// Truncates `items` to [`MAX_LISTED`], with a warning if any are dropped.
     pub(super) fn limit<T>(&mut self, mut items: Vec<T>, what: &str, of: &str) -> Vec<T> {
         if items.len() > MAX_LISTED {
             items.truncate(MAX_LISTED);

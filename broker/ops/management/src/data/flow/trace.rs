@@ -1,4 +1,4 @@
-//! Follows a message from its entry point. Each hop asks the code that routes real messages.
+//! Follows a message from its entry point. Each hop uses the same code that routes real messages.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use crate::data::{authorize, require, text};
 use crate::model::Protocol;
 use crate::{Kind, Result, Service, Store};
 
-/// Transforms in a cycle can yield new subjects without end.
+/// Limit on traced subjects: a cycle of transforms can produce new subjects indefinitely.
 const MAX_SUBJECTS: usize = 64;
 const MAX_STEPS: usize = 50_000;
 const HIDDEN: &str = "destinations that you may not read are left out";
 
-/// The message on its way to a subject or a stream.
+/// A pending hop of the message to a subject or a stream.
 struct Step {
     link: Link,
     subject: Vec<u8>,
@@ -37,7 +37,7 @@ struct Step {
 }
 
 enum Hop {
-    /// A stream that forwards a message never gets it back directly.
+    /// A publish to a subject. `forwarder` is the stream that forwarded the message, which is excluded as a destination.
     Publish {
         from_exchange: bool,
         forwarder: Option<StreamId>,
@@ -46,7 +46,7 @@ enum Hop {
 }
 
 impl Step {
-    /// A publisher's message, to which the stream's transform applies.
+    /// A step that stores a published message in `stream`, applying the stream's subject transform.
     fn store(link: Link, stream: StreamRef, subject: Vec<u8>, headers: Bytes) -> Self {
         Self {
             link,
@@ -172,7 +172,7 @@ impl<'a> Trace<'a> {
         let headers: Bytes = key.map_or(headers.clone(), |key| {
             mainstem_message::with_key(&headers, key.as_bytes()).into()
         });
-        // Producers choose the partition.
+        // Producers choose the partition, so follow all of them.
         for partition in 0..topic.partitions as i32 {
             let stream = scope.partition(Some(&topic), partition, Topic::may_read)?;
             self.steps.push_back(Step::store(
@@ -415,7 +415,7 @@ impl<'a> Trace<'a> {
         )
     }
 
-    /// Has the nodes report on a destination, with all its partitions.
+    /// Adds a destination and all its partitions to the request that the nodes report on.
     fn register(&mut self, id: &str, stream: &StreamRef, topic: Option<&Topic>) {
         if self.partitions.contains_key(id) {
             return;

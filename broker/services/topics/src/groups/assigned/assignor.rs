@@ -1,4 +1,4 @@
-//! Who is to have which partition.
+//! Server-side partition assignors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,14 +6,14 @@ use super::{PartitionCounts, Partitions, TopicId};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Assignor {
-    /// All get about as many, and keep what they can.
+    /// Balances partition counts, and moves as few partitions as possible.
     #[default]
     Uniform,
-    /// Each gets a stretch of each topic: the same one, where topics have as many partitions.
+    /// Gives each member a contiguous range of each topic: the same range for topics with equal partition counts.
     Range,
 }
 
-/// A topic that is handed out. Members are known by their places.
+/// A topic being assigned. Members are identified by index.
 #[derive(Default)]
 struct Offered {
     wanted_by: Vec<usize>,
@@ -34,7 +34,7 @@ impl Assignor {
         }
     }
 
-    /// What each member gets, by what it wants and had.
+    /// Computes each member's assignment from its subscribed topics and its previous target.
     pub(super) fn assign(self, members: &[(&PartitionCounts, &Partitions)]) -> Vec<Partitions> {
         let mut topics = BTreeMap::<TopicId, Offered>::new();
         for (place, (wanted, _)) in members.iter().enumerate() {
@@ -72,7 +72,7 @@ fn spread(topics: &mut BTreeMap<TopicId, Offered>, members: &[(&PartitionCounts,
         }
     }
     let all: usize = topics.values().map(|topic| topic.owners.len()).sum();
-    // First what nobody has, then what some have beyond their share: so as little moves as can be.
+    // Assign unowned partitions first, then those above a fair share, then balance the rest. This order minimizes moves.
     for above in [usize::MAX, all.div_ceil(members.len().max(1)), 0] {
         while topics
             .values_mut()
@@ -91,7 +91,8 @@ impl Offered {
         }
     }
 
-    /// Gives who has the fewest what nobody has, and what those have who have more than `above`. Returns how many moved.
+    /// Moves unowned partitions, and those of members with more than `above`, to the least loaded member. Returns the number
+    /// moved.
     fn even_out(&mut self, loads: &mut [usize], above: usize) -> usize {
         let mut by_load: BTreeSet<_> = self
             .wanted_by

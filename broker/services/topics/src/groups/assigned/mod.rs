@@ -1,7 +1,8 @@
-//! A group whose partitions the broker assigns: KIP-848. No IO, and no clock.
+//! Sans-I/O state of a KIP-848 group, in which the broker assigns the partitions. The caller supplies the time.
 //!
-//! Each change makes a new epoch, with a target for each member. A member comes to it by its own heartbeats: it gives up what it is not
-//! to have, says so, enters the epoch, and gets what others have given up by then. So no partition ever has two owners.
+//! Each change starts a new epoch with a target assignment for each member. A member converges through its own heartbeats: it
+//! revokes the partitions that it must lose, reports that, enters the epoch, and receives the partitions that others have
+//! released. So no partition ever has two owners.
 
 mod assignor;
 mod member;
@@ -25,39 +26,39 @@ use super::{MAX_MEMBERS, OVERHEAD_BYTES};
 use crate::error::Refused;
 use crate::topic::TopicId;
 
-/// How many partitions each has.
+/// The partition count of each topic.
 pub(crate) type PartitionCounts = BTreeMap<TopicId, u32>;
 type Partitions = BTreeSet<(TopicId, i32)>;
 
 const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
-/// It is started again, and its partitions wait for that.
+/// A static member is restarting, and its partitions stay reserved for it.
 const AWAY: i32 = -2;
 
-/// Between two heartbeats at most, and of a member that waits for partitions.
+/// Maximum heartbeat interval, and the shorter one for a member that is still reconciling.
 const INTERVAL: Duration = Duration::from_secs(1);
 const EAGER: Duration = Duration::from_millis(200);
 
-/// What a heartbeat comes with.
+/// The context of a heartbeat.
 pub(crate) struct Circumstances<'a> {
     pub(crate) caller: Caller,
     pub(crate) now: Instant,
     pub(crate) session: Duration,
-    /// The topics that the member gets by a subscription.
+    /// Resolves a subscription to the topics that the member may read.
     pub(crate) resolve: &'a dyn Fn(&Subscription) -> Result<PartitionCounts, ErrorCode>,
 }
 
 #[derive(Default)]
 pub(crate) struct AssignedGroup {
     epoch: i32,
-    /// Members or their topics have changed since the targets were worked out.
+    /// Members or their topics have changed since the target assignment was computed.
     is_stale: bool,
     members: BTreeMap<String, Member>,
-    /// What members have, or have not given up yet.
+    /// Partitions that are assigned, or whose revocation is not yet acknowledged.
     held: Partitions,
-    /// When it was looked last who is gone.
+    /// The time of the last check for expired members.
     passed: Option<Instant>,
-    /// Something changed that has to be stored.
+    /// The group has changes that must be stored.
     pub(super) is_changed: bool,
 }
 
@@ -105,7 +106,7 @@ impl AssignedGroup {
         }
     }
 
-    /// `None`: the row is invalid.
+    /// Returns `None` if the row is invalid.
     pub(crate) fn restore(stored: Stored, now: Instant, session: Duration) -> Option<Self> {
         let mut group = Self {
             epoch: stored.epoch,
@@ -213,7 +214,7 @@ impl AssignedGroup {
         }
     }
 
-    /// Removes a member for an operator, by its id or else its instance.
+    /// Removes a member at an operator's request, by member ID or instance ID.
     pub(crate) fn expel(&mut self, id: &str, instance: Option<&str>) -> Result<(), ErrorCode> {
         let is_meant = |(of, member): &(&String, &Member)| {
             *of == id || (instance.is_some() && member.instance.as_deref() == instance)
@@ -227,7 +228,7 @@ impl AssignedGroup {
         Ok(())
     }
 
-    /// The one that more members ask for.
+    /// The assignor that most members request.
     fn assignor(&self) -> Assignor {
         let votes = |assignor| {
             self.members
@@ -249,7 +250,7 @@ impl AssignedGroup {
         self.is_changed = true;
         let assignor = self.assignor();
         let mut members: Vec<&mut Member> = self.members.values_mut().collect();
-        // An instance keeps its place when it comes back under another id.
+        // Sort by instance ID, so that a static member keeps its position when it rejoins with a new member ID.
         members.sort_by(|one, other| one.instance.cmp(&other.instance));
         let wishes: Vec<_> = members
             .iter()
@@ -261,7 +262,7 @@ impl AssignedGroup {
         }
     }
 
-    /// A member may commit by an epoch since which it has lost nothing.
+    /// A member may commit with any epoch since its last revocation.
     pub(crate) fn may_commit(&self, member: &str, epoch: i32) -> Result<(), ErrorCode> {
         let member = self.members.get(member).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         match (member.whole_since..=member.epoch).contains(&epoch) {
@@ -270,7 +271,7 @@ impl AssignedGroup {
         }
     }
 
-    /// It is this late: members are gone that were not heard of, or do not give up what they have to.
+    /// Removes members whose session has expired or that missed their revocation deadline.
     pub(crate) fn pass(&mut self, now: Instant) {
         if self.passed.is_some_and(|passed| now < passed + EAGER) {
             return;
@@ -282,7 +283,7 @@ impl AssignedGroup {
         }
     }
 
-    /// `name`: of a topic that the asker may see.
+    /// `name` resolves a topic ID, if the requester may see the topic.
     pub(crate) fn describe(
         &self,
         group: &str,

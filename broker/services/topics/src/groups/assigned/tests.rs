@@ -5,7 +5,7 @@ use super::*;
 
 const SESSION: Duration = Duration::from_secs(45);
 
-/// A client that says everything each time. A topic has as many partitions as its name says.
+/// A client that sends all fields in every heartbeat. A topic's name is its partition count.
 #[derive(Clone)]
 struct Consumer(Beat);
 
@@ -155,7 +155,7 @@ proptest! {
             let one = &mut all[who];
             match what {
                 0..3 => one.0.topics = Consumer::new("", wishes[what]).0.topics,
-                // The answer is lost.
+                // The response is lost.
                 3 => one.clone().beat(&mut group, now).unwrap(),
                 4 if one.0.epoch > 0 => {
                     one.0.epoch = LEAVES;

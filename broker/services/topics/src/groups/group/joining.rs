@@ -1,4 +1,4 @@
-//! Joining: who is in the next generation, and who leads it.
+//! The join phase of a rebalance, which determines the next generation's members and leader.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,14 +9,14 @@ use wire_kafka::messages::{GroupMember, GroupProtocol, JoinGroupRequest, JoinGro
 use super::{Caller, Group, Member, State, Tell, Whom, failed, topics};
 use crate::groups::MAX_MEMBERS;
 
-/// The first members of a group are waited for: mostly several start at once.
+/// Delay before an empty group's first rebalance, because several members usually start together.
 const GATHERING: Duration = Duration::from_millis(250);
 
-/// Assignment strategies of a member: comparing them takes quadratic time.
+/// Maximum assignment protocols per member. Comparing them takes quadratic time.
 const MAX_PROTOCOLS: usize = 64;
 
 impl Group {
-    /// A member joins, for the first time or again. It is told when all have.
+    /// Handles `JoinGroup`. The response is sent once all members have joined.
     pub(crate) fn join(
         &mut self,
         request: JoinGroupRequest,
@@ -29,7 +29,7 @@ impl Group {
         if let Err((error, member)) = self.take(request, client, now, &mut tell)
             && let Some(tell) = tell
         {
-            // A client that is gone wants no answer.
+            // The client may have disconnected.
             let _ = tell.send(JoinGroupResponse {
                 error,
                 generation: -1,
@@ -40,7 +40,7 @@ impl Group {
         }
     }
 
-    /// Takes a member in, and `tell` with it. What can not be: why, and the id that the client is to have.
+    /// Adds the member, and moves `responder` into it. On failure, returns the error and the member ID for the response.
     fn take(
         &mut self,
         request: JoinGroupRequest,
@@ -55,7 +55,7 @@ impl Group {
         let mut replaced = None;
         let id = match (&*request.member, request.instance.as_deref()) {
             ("", None) if client.requires_member_id => {
-                // So that a client that gives up waiting does not come back as one more.
+                // Assign the ID first, so that a client that times out and retries is not counted twice.
                 let id = new_id(&client);
                 self.promised.insert(id.clone(), now + session);
                 return Err((ErrorCode::MEMBER_ID_REQUIRED, id));
@@ -99,23 +99,23 @@ impl Group {
             return Ok(());
         }
         match self.state {
-            // It did not hear what it was told.
+            // The member missed its join response.
             State::Syncing if is_same => self.tell_joined(&id, now),
-            // The leader joins again when it has found something new to hand out.
+            // A leader that rejoins wants a new assignment, so only followers skip the rebalance.
             State::Stable if is_same && self.leader != id => self.tell_joined(&id, now),
             _ => self.begin_joining(now),
         }
         Ok(())
     }
 
-    /// The member is there already, and can do just that.
+    /// Whether the member exists with exactly these protocols.
     fn has_same(&self, id: &str, protocols: &[GroupProtocol]) -> bool {
         self.members
             .get(id)
             .is_some_and(|member| member.protocols == protocols)
     }
 
-    /// The rest of a subscription, such as the owned partitions, differs after any restart.
+    /// Compares only topics, because the rest of a subscription, such as the owned partitions, differs after any restart.
     fn has_same_topics(&self, id: &str, request: &JoinGroupRequest) -> bool {
         let before = self
             .members
@@ -149,7 +149,7 @@ impl Group {
         is_full.then_some(ErrorCode::GROUP_MAX_SIZE_REACHED)
     }
 
-    /// The member that has this name of its own.
+    /// The member ID of a static member.
     pub(super) fn id_of(&self, instance: &str) -> Option<String> {
         let mut members = self.members.iter();
         let is_it = |member: &Member| member.instance.as_deref() == Some(instance);
@@ -158,7 +158,7 @@ impl Group {
             .map(|(id, _)| id.clone())
     }
 
-    /// A member is there again under another id; whoever has the old one is turned away.
+    /// Moves a static member to a new member ID, and fences the old one.
     fn replace(&mut self, before: &str, id: &str) {
         if let Some(mut member) = self.members.remove(before) {
             member.refuse(ErrorCode::FENCED_INSTANCE_ID);
@@ -170,7 +170,7 @@ impl Group {
         }
     }
 
-    /// A static member gets its assignment back without a rebalance.
+    /// Responds to a returning static member, which keeps its assignment without a rebalance.
     fn welcome_back(&mut self, before: &str, id: &str) {
         let mut answer = self.joined(id);
         let Some(member) = self.members.get_mut(id) else {
@@ -178,7 +178,8 @@ impl Group {
         };
         let can_skip_assignment = member.client.can_skip_assignment;
         if self.leader == id {
-            // It would hand out anew what nobody else asks for. In older versions, it is told that another one leads.
+            // A new assignment would reach no other member, so the leader must skip it. Older clients cannot, so report a
+            // different leader to them.
             answer.skips_assignment = can_skip_assignment;
             if !can_skip_assignment {
                 answer.leader = before.to_owned();
@@ -190,7 +191,7 @@ impl Group {
         }
     }
 
-    /// All members are to join.
+    /// Starts a rebalance, unless one is in progress.
     pub(super) fn begin_joining(&mut self, now: Instant) {
         if self.state != State::Joining {
             for member in self.members.values_mut() {
@@ -215,7 +216,7 @@ impl Group {
         members.map(|member| member.rebalance).max().unwrap_or_default()
     }
 
-    /// Ends joining where nobody is waited for any more.
+    /// Ends the join phase if all members have joined or its deadline has passed.
     pub(super) fn go_on(&mut self, now: Instant) {
         let is_due = self.until.is_some_and(|until| now >= until);
         let has_all =
@@ -225,7 +226,7 @@ impl Group {
         }
     }
 
-    /// Those who joined are the next generation. Members with names of their own stay, as long as their sessions do.
+    /// Starts the next generation with the members that have joined. Static members stay until their sessions expire.
     fn complete(&mut self, now: Instant) {
         self.is_changed = true;
         self.members
@@ -251,7 +252,7 @@ impl Group {
         }
     }
 
-    /// Nobody has joined.
+    /// Handles a join phase that no member has joined: empties the group, or extends the deadline for its static members.
     pub(super) fn wait_on(&mut self, now: Instant) {
         match self.members.is_empty() {
             true => {
@@ -265,7 +266,7 @@ impl Group {
         }
     }
 
-    /// Of what all can do, what most like best.
+    /// Selects the protocol that most members prefer, among those that all support.
     fn elect(&self) -> String {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.values() {

@@ -1,7 +1,7 @@
-//! A group of consumers: who is in it, and who of them gets what. No IO, and no clock: who asks says what time it is.
+//! Sans-I/O state of a classic consumer group: its members and their assignments. The caller supplies the time.
 //!
-//! Time passes when somebody asks. Whoever waits for an answer asks again and again, and members that live send heartbeats, so that a
-//! member that is gone is noticed by the others.
+//! Timeouts are checked only when a request arrives. Requests that wait for a response poll the group, and live members send
+//! heartbeats, so an expired member is still noticed promptly.
 
 mod joining;
 mod stored;
@@ -21,7 +21,7 @@ use wire_kafka::{ErrorCode, Reader, Value as _};
 
 use super::OVERHEAD_BYTES;
 
-/// Time between two looks at who is gone.
+/// Minimum interval between checks for expired members.
 const PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) type Tell<T> = oneshot::Sender<T>;
@@ -30,9 +30,9 @@ pub(crate) type Tell<T> = oneshot::Sender<T>;
 pub(crate) enum State {
     #[default]
     Empty,
-    /// All members are to join again.
+    /// Waiting for all members to rejoin (`PreparingRebalance`).
     Joining,
-    /// The leader is to say who gets what.
+    /// Waiting for the leader's assignment (`CompletingRebalance`).
     Syncing,
     Stable,
 }
@@ -56,15 +56,15 @@ pub(crate) struct Group {
     protocol: String,
     leader: String,
     members: BTreeMap<String, Member>,
-    /// Ids of clients that have to join once more with them, and until when.
+    /// Member IDs given to clients that must rejoin with them (KIP-394), and their deadlines.
     promised: BTreeMap<String, Instant>,
-    /// When joining or syncing is over, whoever is missing.
+    /// The deadline of the current join or sync phase.
     until: Option<Instant>,
-    /// Joining takes its time, also when all are there.
+    /// The initial rebalance delay applies: wait for the deadline even if all known members have joined.
     is_gathering: bool,
-    /// When it was looked last who is gone.
+    /// The time of the last check for expired members.
     passed: Option<Instant>,
-    /// Something changed that has to be stored.
+    /// The group has changes that must be stored.
     pub(super) is_changed: bool,
 }
 
@@ -80,18 +80,18 @@ struct Member {
     syncing: Option<Tell<SyncGroupResponse>>,
 }
 
-/// Who asks.
+/// The client that sent a request.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     pub client_id: String,
     pub host: String,
-    /// It can rejoin with an assigned member ID (KIP-394).
+    /// The client can rejoin with an assigned member ID (KIP-394).
     pub requires_member_id: bool,
-    /// As a returning static leader, it can be told to skip the assignment (KIP-814).
+    /// As a returning static leader, the client can be told to skip the assignment (KIP-814).
     pub can_skip_assignment: bool,
 }
 
-/// Which member is meant.
+/// Identifies a member by member ID and optional instance ID.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Whom<'a> {
     pub(crate) member: &'a str,
@@ -127,12 +127,12 @@ impl Group {
         self.protocol_type.len() + ids.chain(self.members.values().map(member)).sum::<usize>()
     }
 
-    /// Nobody is in it, or about to join.
+    /// Whether the group has neither members nor pending joins.
     pub(crate) fn is_idle(&self) -> bool {
         self.members.is_empty() && self.promised.is_empty()
     }
 
-    /// A member asks what it gets; the leader says it.
+    /// Handles `SyncGroup`. The leader's request supplies the assignments for all members.
     pub(crate) fn sync(&mut self, request: SyncGroupRequest, now: Instant, tell: Tell<SyncGroupResponse>) {
         self.pass(now);
         let whom = Whom {
@@ -203,7 +203,7 @@ impl Group {
         }
     }
 
-    /// A member lives.
+    /// Handles `Heartbeat`.
     pub(crate) fn beat(&mut self, whom: Whom<'_>, generation: i32, now: Instant) -> Result<(), ErrorCode> {
         self.pass(now);
         self.check(whom, generation, now)?;
@@ -213,7 +213,8 @@ impl Group {
         }
     }
 
-    /// Whether offsets of this generation may be committed. -1: by a client that is no member, of a group without members.
+    /// Checks whether offsets may be committed in this generation. Generation -1 is for a non-member, and requires an empty
+    /// group.
     pub(crate) fn may_commit(
         &mut self,
         whom: Whom<'_>,
@@ -231,7 +232,7 @@ impl Group {
         }
     }
 
-    /// A member goes.
+    /// Handles `LeaveGroup` for one member.
     pub(crate) fn leave(&mut self, whom: Whom<'_>, now: Instant) -> Result<(), ErrorCode> {
         self.pass(now);
         let id = match (whom.member, whom.instance) {
@@ -262,7 +263,7 @@ impl Group {
         }
     }
 
-    /// There is such a member.
+    /// Checks that the member exists and is not fenced.
     fn find(&self, whom: Whom<'_>) -> Result<(), ErrorCode> {
         if let Some(instance) = whom.instance {
             let id = self.id_of(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
@@ -287,9 +288,9 @@ impl Group {
         Ok(())
     }
 
-    /// It is this late: members that were not heard of are gone, and nobody waits for ever.
+    /// Applies timeouts: removes expired members and ends an overdue join or sync phase.
     pub(crate) fn pass(&mut self, now: Instant) {
-        // Each of many members may ask.
+        // Rate-limited, because every member of a large group triggers this.
         if self.passed.is_some_and(|passed| now < passed + PAUSE) {
             return;
         }
@@ -312,7 +313,7 @@ impl Group {
         self.go_on(now);
     }
 
-    /// Some member has subscribed to the topic, or may have.
+    /// Whether any member subscribes to the topic. An unreadable subscription counts as a match.
     pub(crate) fn reads(&self, topic: &str) -> bool {
         let mut all = self
             .members
@@ -321,7 +322,7 @@ impl Group {
         all.any(|topics| topics.is_none_or(|topics| topics.iter().any(|name| name == topic)))
     }
 
-    /// What operators see.
+    /// The group's entry in a `DescribeGroups` response.
     pub(crate) fn describe(&self, group: &str) -> DescribedGroup {
         let members = self.members.iter().map(|(id, member)| DescribedMember {
             member: id.clone(),
@@ -354,7 +355,7 @@ impl Member {
         self.protocols.iter().any(|of| of.name == protocol)
     }
 
-    /// Turns away who waits as this member.
+    /// Fails the member's pending join and sync requests.
     fn refuse(&mut self, error: ErrorCode) {
         if let Some(tell) = self.joining.take() {
             let _ = tell.send(JoinGroupResponse {
@@ -370,7 +371,7 @@ impl Member {
     }
 }
 
-/// The topics of a consumer's subscription, sorted. They follow its version.
+/// The sorted topics of an encoded consumer subscription, which follow its two version bytes.
 fn topics(subscription: &Bytes) -> Option<Vec<String>> {
     let mut topics = Vec::<String>::read(&mut Reader::new(subscription.get(2..)?, 0, false)).ok()?;
     topics.sort_unstable();

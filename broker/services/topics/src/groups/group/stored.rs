@@ -1,4 +1,4 @@
-//! A classic group as it is stored.
+//! Stored form of a classic group.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ impl Group {
         }
     }
 
-    /// An unfinished rebalance starts over, during which members can still commit.
+    /// Restores a group. An unfinished rebalance restarts, and members can still commit during it.
     pub(crate) fn restore(stored: ClassicGroup, now: Instant) -> Self {
         if stored.members.is_empty() {
             return Self::default();

@@ -4,13 +4,13 @@ use wire_kafka::messages::JoinGroupRequest;
 
 use super::*;
 
-/// A group, and what time it is.
+/// A group with a simulated clock.
 struct Bench {
     group: Group,
     now: Instant,
 }
 
-/// A member with all that it was told last.
+/// A member's client-side state.
 #[derive(Clone, Debug, Default)]
 struct Seat {
     id: String,
@@ -70,7 +70,7 @@ impl Bench {
         answer
     }
 
-    /// Joins as clients do: what it needs an id for is asked again with that.
+    /// Joins as a real client does, retrying with the assigned ID after `MEMBER_ID_REQUIRED`.
     fn join(&mut self, seat: &mut Seat, can: &[&str]) -> Receiver<JoinGroupResponse> {
         let mut answer = self.ask(seat, can, 9);
         match answer.try_recv() {
@@ -109,7 +109,7 @@ impl Bench {
         self.group.beat(seat.whom(), seat.generation, self.now)
     }
 
-    /// Two members, the first of which leads.
+    /// Forms a stable group of two members, and returns the leader first.
     fn two(&mut self) -> (Seat, Seat) {
         let (mut one, mut two) = (Seat::default(), Seat::default());
         let answers = [self.join(&mut one, &["a"]), self.join(&mut two, &["a"])];
@@ -185,7 +185,7 @@ fn who_is_silent_is_gone() {
     assert_eq!(bench.beat(&two), Err(ErrorCode::UNKNOWN_MEMBER_ID));
     assert_eq!(bench.beat(&one), Err(ErrorCode::REBALANCE_IN_PROGRESS));
     assert_eq!(bench.group.len(), 1);
-    // The last one goes as well.
+    // The last member expires too.
     bench.wait(20_000);
     assert_eq!((bench.group.state(), bench.group.len()), (State::Empty, 0));
 }

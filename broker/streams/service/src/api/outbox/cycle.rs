@@ -1,4 +1,4 @@
-//! Finding the streams that wait for each other.
+//! Finds the streams whose backpressure depends on a given stream, to detect cycles.
 
 use std::sync::Arc;
 

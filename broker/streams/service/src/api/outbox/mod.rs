@@ -75,7 +75,7 @@ impl Streams {
         }
     }
 
-    /// Stops after a batch, which may expand to any size.
+    /// Decodes outbox rows into messages. Stops after the first batch record, which may expand to any size.
     async fn expand_outbox(
         &self,
         rows: Vec<(u64, Bytes)>,
@@ -120,7 +120,8 @@ impl Streams {
     }
 }
 
-/// Some messages after the sequence `after` from a batch that ends at `last_seq`, and the last sequence that was covered.
+/// Unpacks the next messages after sequence `after` from a batch that ends at `last_seq`. Also returns the last sequence
+/// covered.
 fn unpack(outlet: &dyn Outlet, value: &[u8], last_seq: u64, after: u64) -> Option<(Vec<Outgoing>, u64)> {
     let row = OutboxRow::decode(value).ok()?;
     let Record::Batch(batch) = row.record else {

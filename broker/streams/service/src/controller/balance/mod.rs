@@ -1,5 +1,5 @@
-//! Which groups get other members: because a node is gone or is to leave, because there are too few of them, because one
-//! node has more than another, or because too many share a zone. Pure.
+//! Plans replica reassignments, without I/O: for removed or departing nodes, under-replicated groups, uneven load, and zones
+//! with too many replicas.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,26 +14,26 @@ mod zones;
 
 pub(super) use zones::badly_spread;
 
-/// Groups whose members change at once because a node is to leave: each copies what it holds.
+/// Maximum groups being reassigned at once for a drain or zone spread. Each copies all its data.
 const AT_ONCE: usize = 4;
 
-/// A change of one group.
+/// A planned change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Members {
         group: u32,
         to: BTreeSet<u64>,
     },
-    /// It holds nothing, and is of no use any more.
+    /// Deletes a group that holds no streams and is no longer usable.
     Remove {
         group: u32,
     },
 }
 
-/// The cluster as it is.
+/// The cluster state that plans are based on.
 pub(crate) struct View<'a> {
     pub(crate) members: &'a Members,
-    /// Groups that somebody leads.
+    /// The report of each group that has a leader.
     pub(crate) led: &'a BTreeMap<u32, Led>,
     pub(crate) connected: &'a BTreeSet<u64>,
     /// Groups that hold streams.
@@ -41,8 +41,8 @@ pub(crate) struct View<'a> {
 }
 
 impl View<'_> {
-    /// What is done at once, for all groups: members that are gone are left out, and others come in their place, as far as
-    /// there are any.
+    /// Plans the urgent changes, for all groups at once: drops permanently removed members, and adds replacements where nodes
+    /// are available.
     pub(crate) fn repairs(&self) -> Vec<Change> {
         let mut loads = self.loads();
         let groups = self.members.groups();
@@ -62,7 +62,8 @@ impl View<'_> {
             return None;
         }
         if to.is_empty() {
-            // Who has it still, if somebody does. What only those had who are gone is lost: it is not made anew here.
+            // Fall back to surviving voters, if any. Data held only by removed nodes is lost, and its group is not recreated
+            // empty.
             let voters = self.led.get(&group.id).map(|led| &led.voters);
             let left = voters.into_iter().flatten();
             to.extend(left.filter(|id| self.members.is_there(**id)));
@@ -81,7 +82,7 @@ impl View<'_> {
         (to != group.members).then_some(Change::Members { group: group.id, to })
     }
 
-    /// The next group that is moved away from a node that is to be empty; `None`: none can be now.
+    /// Plans the next move of a group off a draining or leaving node, if one is possible now.
     pub(crate) fn departure(&self) -> Option<Change> {
         if self.moving() >= AT_ONCE {
             return None;
@@ -95,7 +96,7 @@ impl View<'_> {
         })
     }
 
-    /// How the group gets away from a node in this state; `None`: it can not now.
+    /// Plans how a group gets off node `leaving`, which is in `state`. Returns `None` if it cannot now.
     fn depart(
         &self,
         group: &GroupRecord,
@@ -111,9 +112,9 @@ impl View<'_> {
         let mut to = group.members.clone();
         match self.substitute(&group.members, group.replicas, Some(leaving), loads) {
             Some(next) => drop(to.insert(next)),
-            // Better fewer replicas than one on a node that is to be switched off.
+            // Fewer replicas are better than one on a node that is about to be shut down.
             None if !is_single && state == NodeState::Leaving => {}
-            // It is made again when there are nodes enough for it.
+            // The empty group is recreated once there are enough nodes.
             None if !is_used => return Some(Change::Remove { group: group.id }),
             None => return None,
         }
@@ -121,8 +122,8 @@ impl View<'_> {
         Some(Change::Members { group: group.id, to })
     }
 
-    /// Groups that do not get away from a node in this state, as things are: no other node can take them, or the one that is to
-    /// can not be reached.
+    /// Returns the groups that could not leave `node` if it were in `state`: no other node can take them, or the assigned one is
+    /// unreachable.
     pub(crate) fn stuck_on(&self, node: u64, state: NodeState) -> BTreeSet<u32> {
         let loads = self.loads();
         let is_stuck = |group: &&Arc<GroupRecord>| {
@@ -139,7 +140,8 @@ impl View<'_> {
         stuck.map(|group| group.id).collect()
     }
 
-    /// The next move that evens out how many groups nodes have; `None`: they are even. Nothing while groups are moving.
+    /// Plans the next move that evens out the number of replicas per node. Returns `None` if they are even, or while any group
+    /// is moving.
     pub(crate) fn evening(&self) -> Option<Change> {
         if self.moving() > 0 {
             return None;
@@ -175,7 +177,7 @@ impl View<'_> {
         None
     }
 
-    /// The group without a node, another one in its place; `None`: there is no other in a suitable zone.
+    /// Plans to replace node `leaving` in a group. Returns `None` if no other node is in a suitable zone.
     pub(crate) fn remap(&self, group: &GroupRecord, leaving: u64) -> Option<Change> {
         let next = self.substitute(&group.members, group.replicas, Some(leaving), &self.loads())?;
         let to = exchanged(group, leaving, next);
@@ -183,21 +185,21 @@ impl View<'_> {
             .then_some(Change::Members { group: group.id, to })
     }
 
-    /// Groups that somebody leads, and that are not as they should be.
+    /// Counts the groups that have a leader but do not match their record yet.
     pub(crate) fn moving(&self) -> usize {
         let is_led = |group: &&Arc<GroupRecord>| self.led.contains_key(&group.id);
         let groups = self.members.groups().filter(is_led);
         groups.filter(|group| !self.is_settled(group)).count()
     }
 
-    /// The group is led, and as its record says.
+    /// Whether the group has a leader, and its membership matches its record.
     fn is_settled(&self, group: &GroupRecord) -> bool {
         self.led
             .get(&group.id)
             .is_some_and(|led| led.is_settled && led.voters == group.members && led.learners.is_empty())
     }
 
-    /// Groups that a node has, or is to have, as its record or whoever leads says.
+    /// Counts the groups that have or are assigned a replica on the node, according to their record or their leader.
     pub(crate) fn replicas_on(&self, node: u64) -> usize {
         let groups = self.members.groups();
         let has = |group: &&Arc<GroupRecord>| {
@@ -208,8 +210,8 @@ impl View<'_> {
         groups.filter(has).count()
     }
 
-    /// The node that takes a replica: one whose zone has room, then the most similar to the leaving node (by name and address, then
-    /// by tags), then the least loaded.
+    /// Picks the node for a new replica. It prefers a zone with room, then the node most similar to the leaving one (by name and
+    /// address, then by tags), then the least loaded.
     fn substitute(
         &self,
         members: &BTreeSet<u64>,
@@ -240,7 +242,7 @@ impl View<'_> {
         able.min_by_key(rank).map(|node| node.id)
     }
 
-    /// How many groups each node has. Groups of one node count where they hold something: each node has some of its own.
+    /// Counts each node's replicas. Single-replica groups count only if they hold streams, since every node has some.
     fn loads(&self) -> BTreeMap<u64, usize> {
         let mut loads = BTreeMap::new();
         let counted = |group: &&Arc<GroupRecord>| group.replicas > 1 || self.used.contains(&group.id);
@@ -253,13 +255,13 @@ impl View<'_> {
     }
 }
 
-/// The group's members with `to` in place of `from`.
+/// Returns the group's members with `to` in place of `from`.
 fn exchanged(group: &GroupRecord, from: u64, to: u64) -> BTreeSet<u64> {
     let staying = group.members.iter().copied().filter(|id| *id != from);
     staying.chain([to]).collect()
 }
 
-/// Counts what changes, so that what comes next goes elsewhere.
+/// Adds a planned change to `loads`, so that later changes prefer other nodes.
 fn count(loads: &mut BTreeMap<u64, usize>, group: &GroupRecord, change: &Change) {
     if let Change::Members { to, .. } = change {
         for id in to.difference(&group.members) {

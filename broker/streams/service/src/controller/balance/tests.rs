@@ -5,7 +5,7 @@ use super::*;
 use crate::controller::plan;
 use crate::meta::NodeRecord;
 
-/// A cluster whose groups do at once what their records say, as far as they have a quorum.
+/// A model cluster whose groups adopt their recorded members at once, if they have a quorum.
 struct Cluster {
     members: Members,
     led: BTreeMap<u32, Led>,
@@ -93,7 +93,7 @@ impl Cluster {
         }
     }
 
-    /// Until nothing is left to do. Returns how many changes it took.
+    /// Applies plans until none is left. Returns the number of changes.
     fn run(&mut self, is_evened: bool) -> usize {
         let mut changes = 0;
         loop {
@@ -187,7 +187,7 @@ fn a_replica_waits_for_the_node_that_is_to_take_it() {
             .is_some_and(|group| group.replicas == 3)
     };
     let shared = cluster.used.iter().copied().find(is_shared).unwrap();
-    // The record says so, and the group does not follow it yet.
+    // The record is changed, but the group has not adopted it yet.
     let to = [1, 3, 4].into();
     cluster.take(Change::Members { group: shared, to });
     assert!(!cluster.view().stuck_on(2, NodeState::Draining).contains(&shared));
@@ -280,8 +280,8 @@ fn a_memory_group_moves_like_the_others() {
 }
 
 proptest! {
-    /// Whatever states nodes get and whichever are down, changes end, nobody is a member who is gone, and no group that
-    /// had a quorum is without one.
+    /// For any node states and outages, planning terminates, removed nodes are dropped from all groups with a surviving member,
+    /// and no group loses its quorum.
     #[test]
     fn changes_end_and_cost_no_quorum(
         nodes in 1_u64..8,

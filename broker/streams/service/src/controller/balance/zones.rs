@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{AT_ONCE, Change, View, count, exchanged};
 use crate::meta::{GroupRecord, Members};
 
-/// Groups that could be spread better, and unused ones of a size that cannot survive the loss of a zone.
+/// Returns the groups that could be spread better over zones, and unused ones of a size that cannot survive the loss of a zone.
 pub(crate) fn badly_spread(members: &Members, is_used: impl Fn(u32) -> bool) -> BTreeSet<u32> {
     if !members.all_have_zones() {
         return BTreeSet::new();
@@ -25,7 +25,7 @@ pub(crate) fn badly_spread(members: &Members, is_used: impl Fn(u32) -> bool) -> 
 }
 
 impl View<'_> {
-    /// The next changes to groups that are [`badly_spread`], those with streams first. A group with an offline member waits.
+    /// Plans the next changes to [`badly_spread`] groups, those with streams first. A group with an offline member is skipped.
     pub(crate) fn spreading(&self, groups: &BTreeSet<u32>) -> Vec<Change> {
         let mut loads = self.loads();
         let used_first = groups.intersection(self.used).chain(groups.difference(self.used));

@@ -1,4 +1,4 @@
-//! How a question ended, as bytes.
+//! Responses to peer requests, and their encoding.
 
 use std::collections::BTreeSet;
 
@@ -14,23 +14,23 @@ use crate::peers::Led;
 use crate::peers::guest::{Captured, Captures};
 use crate::types::{StreamInfo, StreamSummary};
 
-/// Groups of one answer, and members of a group, at most.
+/// Maximum groups per response. The next constant limits the members of each.
 const MAX_GROUPS: u64 = 1 << 16;
 const MAX_NODES: u64 = 1024;
 
-/// How a question ended at the other node.
+/// The outcome of a request to another node.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answered<T> {
     Done(T),
-    /// Nothing took effect.
+    /// The request was refused and had no effect.
     Refused(Error),
-    /// Nothing took effect: that node does not lead the group.
+    /// The request had no effect, because the node does not lead the group or could not be reached.
     NotLeader,
-    /// It may take effect, or not.
+    /// The request may or may not take effect.
     Unknown,
 }
 
-/// What an answer can carry.
+/// A type that can be the body of a successful response.
 pub(crate) trait Body: Sized {
     fn write(&self, out: &mut Vec<u8>);
     fn read(bytes: &mut Reader<'_>) -> Result<Self, Malformed>;
@@ -115,7 +115,7 @@ impl Body for Vec<Outcome> {
     }
 }
 
-/// A node; 0: none.
+/// A node ID (0 for none), or another single number.
 impl Body for u64 {
     fn write(&self, out: &mut Vec<u8>) {
         out.put_varint(*self);
@@ -150,7 +150,7 @@ impl Body for Vec<Led> {
                 nodes.iter().for_each(|node| out.put_varint(*node));
             }
         }
-        // Behind all that nodes of an older version read.
+        // Terms go last, where older nodes ignore them.
         self.iter().for_each(|led| out.put_varint(led.term));
     }
 
@@ -289,12 +289,12 @@ impl Body for Vec<(StreamId, StreamInfo)> {
 }
 
 fn put_error(out: &mut Vec<u8>, error: &Error) {
-    // Enums of numbers and texts always serialize.
+    // Serializing an enum of numbers and strings cannot fail.
     let json = serde_json::to_vec(error).unwrap_or_default();
     out.put_bytes(&json);
 }
 
-/// An error of a newer version is one that says little.
+/// Decodes an error. An unknown one from a newer node becomes `NotAvailable`.
 fn get_error(bytes: &mut Reader<'_>) -> Result<Error, Malformed> {
     let json = bytes.bytes()?;
     Ok(serde_json::from_slice(json).unwrap_or(Error::NotAvailable))

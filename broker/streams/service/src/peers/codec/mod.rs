@@ -1,4 +1,4 @@
-//! Questions of one node to another, and their answers, as bytes. Each begins with its version.
+//! Encoding of requests and responses between nodes. Each begins with a version.
 
 mod answer;
 mod question;
@@ -12,13 +12,13 @@ use crate::meta::Invalid;
 
 const VERSION: u8 = 1;
 
-/// Streams that one question may ask about.
+/// Maximum streams per request or response.
 const MAX_STREAMS: u64 = 4096;
 
-/// Commands of one proposal at most: each has a byte at least, and an entry is small.
+/// Maximum commands per proposal. Generous, since each takes at least a byte and entries are small.
 const MAX_COMMANDS: u64 = 1 << 20;
 
-/// Why bytes are not a question or an answer.
+/// Error from decoding a request or response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("unknown version {0}")]

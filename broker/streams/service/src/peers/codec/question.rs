@@ -1,4 +1,4 @@
-//! What one node asks of another, as bytes.
+//! Requests between nodes, and their encoding.
 
 use bytes::Bytes;
 use mainstem_record::{Reader, Writer};
@@ -20,40 +20,41 @@ const LED: u8 = 33;
 const NAMED: u8 = 34;
 const CAPTURED: u8 = 35;
 
-/// What one node asks of another.
+/// A request from one node's stream service to another's.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Question {
-    /// Propose commands to a data group that the other node leads.
+    /// Proposes commands to a data group that the receiver leads.
     Propose {
         group: u32,
-        /// The other node leads in this term, as far as the one that asks knows: in another one nothing is proposed, lest what
-        /// was on its way for long comes behind what followed it. 0: it is not known.
+        /// The receiver's term as known to the sender; 0 if unknown. In any other term nothing is proposed, so that a delayed
+        /// request cannot land after its successors.
         term: u64,
-        /// Publishes of clients, which a full disk refuses.
+        /// Whether these are client publishes, which a full disk refuses.
         published: bool,
         commands: Vec<u8>,
-        /// Where each command ends.
+        /// End offset of each command.
         ends: Vec<u32>,
     },
-    /// Propose a change of names; the group of names is led by the other node.
+    /// Proposes a command to the metadata group, which the receiver leads.
     Names(Bytes),
-    /// What these streams hold, for a list.
+    /// Requests the info of these streams, for a listing.
     Describe(Vec<StreamId>),
-    /// Something of a front; its bytes are its business.
+    /// A call between frontends. The body is opaque to the stream service.
     Front(Bytes),
-    /// Who leads a data group, as far as the other node, which has a replica of it, knows.
+    /// Queries the leader of a data group from a node that has a replica of it.
     Leader { group: u32 },
-    /// A node is there, and wants to be part of the cluster.
+    /// Registers the sender as a cluster member.
     Join(NodeRecord),
-    /// The group was handed over on request: whoever leads it keeps it for a while.
+    /// Pins the group's leadership for a while, after a requested transfer.
     Hold { group: u32 },
-    /// Whether a data group that the other node leads counts the one that asks as a member.
+    /// Queries whether the sender is a member of a data group that the receiver leads.
     Counts { group: u32 },
-    /// Which data groups the other node leads, and who is part of them.
+    /// Lists the data groups that the receiver leads, with their members.
     Led,
-    /// Which of these streams have names.
+    /// Queries which of these streams exist in the metadata. A client-only node instead refreshes their captured subjects.
     Named(Vec<StreamId>),
-    /// What the streams behind a number capture, the first `most` of them; none, where nothing changed since a version.
+    /// Lists the captured subjects of up to `limit` streams with IDs above `after`. Returns none if the catalog is still at
+    /// `version`.
     Captured {
         version: u64,
         after: StreamId,

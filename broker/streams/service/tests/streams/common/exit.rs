@@ -1,15 +1,16 @@
-//! The end of the process. RocksDB's static objects go then, and threads that still close a store would find them gone: a
-//! service that is dropped, as by a crash, leaves some behind.
+//! Delays process exit until the store's threads have ended. Exit destroys RocksDB's static objects, which those threads may
+//! still use after a service was dropped to simulate a crash.
 
 use std::fs;
 use std::sync::Once;
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Threads that use a store.
+/// Names of the threads that use a store.
 const THREADS: [&str; 5] = ["cleaner", "reader", "state-flush", "log-writer", "log-keeper"];
 
-/// Has the process end after these threads. To be called when a store is open: what comes last at the exit was there first.
+/// Registers the exit handler. Call it after a store is open: handlers run in reverse order, so it then runs before RocksDB's
+/// destructors.
 pub fn after_stores() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -1,4 +1,4 @@
-//! A log whose old entries are on a disk that answers when it is told to.
+//! A log wrapper that blocks reads of old entries until the test releases them.
 
 use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex};
@@ -8,25 +8,25 @@ use bytes::Bytes;
 use mainstem_storage::{Bounds, Cleaned, Done, Entry, GroupId, Kept, Liveness, LogStore, Note, StorageError};
 use tokio::sync::watch;
 
-/// A read that nobody lets through goes on by itself: who waits for it may be the one who would.
+/// A blocked read proceeds after this long, in case it blocks the task that would release it.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub struct Gate {
     log: Arc<dyn LogStore>,
     state: Mutex<State>,
     opened: Condvar,
-    /// How many reads wait, or waited.
+    /// Number of old entries requested since the gate was closed.
     reads: watch::Sender<usize>,
 }
 
 #[derive(Default)]
 struct State {
     is_closed: bool,
-    /// Entries below are on the disk.
+    /// Entries below this index count as on disk.
     old: u64,
     read: std::collections::HashSet<u64>,
     gave_up: bool,
-    /// Nothing can be written any more.
+    /// Appends fail.
     is_broken: bool,
 }
 
@@ -40,7 +40,7 @@ impl Gate {
         })
     }
 
-    /// What is there now is on the disk from now on, which does not answer.
+    /// Treats all current entries as on disk, and blocks reads of them.
     pub fn close(&self, group: GroupId) {
         let mut state = self.state.lock().unwrap();
         state.is_closed = true;
@@ -54,17 +54,17 @@ impl Gate {
         self.opened.notify_all();
     }
 
-    /// The disk takes nothing any more, and does not say whether it has what it was given last.
+    /// Fails all further appends with an I/O error, which leaves their outcome unknown.
     pub fn fail(&self) {
         self.state.lock().unwrap().is_broken = true;
     }
 
-    /// Returns when somebody reads an old entry.
+    /// Waits until an old entry is being read.
     pub async fn reached(&self) {
         self.reads.subscribe().wait_for(|reads| *reads > 0).await.unwrap();
     }
 
-    /// Some read went on without having been let through.
+    /// Whether a blocked read timed out instead of being released.
     pub fn gave_up(&self) -> bool {
         self.state.lock().unwrap().gave_up
     }

@@ -1,4 +1,4 @@
-//! A service on a real store, with a clock that is set by hand and an outlet that remembers.
+//! Test harness: a service on a real store, with a manual clock and an event recorder.
 #![allow(dead_code, clippy::unwrap_used)]
 
 mod exit;
@@ -27,10 +27,9 @@ use parking_lot::Mutex;
 
 pub const ACCOUNT: &str = "A";
 
-/// How long a test waits for what has to happen.
+/// Timeout for anything that a test expects to happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A message as it was delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
     pub to: String,
@@ -42,7 +41,7 @@ pub struct Got {
     pub pending: u64,
 }
 
-/// Remembers all that it is told.
+/// Records all events from the service.
 #[derive(Default)]
 pub struct Recorder {
     state: Mutex<Recorded>,
@@ -53,7 +52,7 @@ struct Recorded {
     got: Vec<Got>,
     statuses: Vec<(String, Status)>,
     published: HashMap<u64, Result<Stored, Error>>,
-    /// Who was told of each publish.
+    /// The frontend that got each publish's outcome.
     told: HashMap<u64, FrontId>,
     confirmed: Vec<String>,
     passed_on: Vec<(String, Said)>,
@@ -62,7 +61,7 @@ struct Recorded {
     deaf: HashSet<String>,
     letters: Vec<(u64, Cause)>,
     died: u64,
-    /// Dead letters are not settled.
+    /// Leaves dead letters unsettled.
     refuses_letters: bool,
     wakers: Vec<Waker>,
 }
@@ -93,7 +92,7 @@ impl Recorder {
         }
     }
 
-    /// Takes the next `count` messages.
+    /// Waits for the next `count` deliveries, and removes them.
     pub async fn take(&self, count: usize) -> Vec<Got> {
         self.wait(&format!("{count} messages"), |state| {
             (state.got.len() >= count).then(|| state.got.drain(..count).collect())
@@ -115,7 +114,7 @@ impl Recorder {
         .await
     }
 
-    /// The front that was told of a publish.
+    /// Returns the frontend that got a publish's outcome.
     pub fn told(&self, number: u64) -> Option<FrontId> {
         self.state.lock().told.get(&number).copied()
     }
@@ -124,7 +123,7 @@ impl Recorder {
         self.wait("a confirmation", |state| state.confirmed.pop()).await
     }
 
-    /// What was said to a consumer here and is for another leader.
+    /// Waits for consumer input that this node forwarded to the leader.
     pub async fn passed_on(&self) -> (String, Said) {
         self.wait("what is passed on", |state| state.passed_on.pop())
             .await
@@ -138,12 +137,12 @@ impl Recorder {
         .await
     }
 
-    /// Advisories so far that were not taken.
+    /// Returns the advisories recorded and not yet taken.
     pub fn advisories(&self) -> Vec<Advisory> {
         self.state.lock().advisories.clone()
     }
 
-    /// Nothing was delivered that was not taken.
+    /// Whether all recorded deliveries have been taken.
     pub fn is_quiet(&self) -> bool {
         self.state.lock().got.is_empty()
     }
@@ -152,12 +151,12 @@ impl Recorder {
         self.state.lock().captures.get(stream).cloned()
     }
 
-    /// Dead letters so far that were not taken, whether they were settled or not.
+    /// Takes the dead letters recorded so far, settled or not.
     pub fn letters(&self) -> Vec<(u64, Cause)> {
         std::mem::take(&mut self.state.lock().letters)
     }
 
-    /// The same, as soon as there are some.
+    /// Waits for at least one dead letter, and takes all of them.
     pub async fn some_letters(&self) -> Vec<(u64, Cause)> {
         self.wait("dead letters", |state| {
             (!state.letters.is_empty()).then(|| std::mem::take(&mut state.letters))
@@ -165,17 +164,17 @@ impl Recorder {
         .await
     }
 
-    /// Messages that died.
+    /// Returns the number of messages reported as dead.
     pub fn died(&self) -> u64 {
         self.state.lock().died
     }
 
-    /// Dead letters are not settled from now on, or they are again.
+    /// Sets whether dead letters are left unsettled.
     pub fn refuse_letters(&self, refuses: bool) {
         self.change(|state| state.refuses_letters = refuses);
     }
 
-    /// Nobody subscribes to this subject any more, or somebody does again.
+    /// Sets whether a subject is reported as having no subscribers.
     pub fn set_deaf(&self, subject: &str, deaf: bool) {
         self.change(|state| {
             match deaf {
@@ -287,7 +286,7 @@ impl Outlet for Recorder {
         self.change(|state| state.advisories.push(advisory));
     }
 
-    /// Batches are words with blanks between them. One that is `?` can not be read.
+    /// Test batches are space-separated words. A `?` stands for an unreadable message.
     fn unpack(&self, batch: &Batch<'_>, from: u32, show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>) {
         for (number, word) in (0..).zip(batch.data.split(|byte| *byte == b' ')) {
             let message = Native {
@@ -302,7 +301,7 @@ impl Outlet for Recorder {
     }
 }
 
-/// A clock that stands still until it is moved.
+/// A clock that advances only when told to.
 pub struct ManualClock {
     state: Arc<Mutex<Time>>,
 }
@@ -343,7 +342,7 @@ impl Clock for ManualClock {
         self.state.lock().steady_ns
     }
 
-    /// Moments pass by themselves: an entry waits for one for those who publish again.
+    /// Short waits, such as the proposer's linger, elapse at once so that tests need not advance the clock for them.
     fn moment_until(&self, until_ns: u64) -> Sleep {
         let rest_ns = until_ns.saturating_sub(self.steady_ns());
         self.advance(Duration::from_nanos(rest_ns));
@@ -374,14 +373,13 @@ fn options_of(cluster: &Cluster) -> Options {
     }
 }
 
-/// Where a service under test keeps what it has.
+/// The storage backend of the service under test.
 enum Store {
     Files(Storage),
     Simulated(Disk),
 }
 
 impl Store {
-    /// Closes the files.
     fn close(self) {
         if let Self::Files(storage) = self {
             storage.close().unwrap();
@@ -389,7 +387,7 @@ impl Store {
     }
 }
 
-/// A service under test.
+/// The service under test, with its store, clock and recorder.
 pub struct Bench {
     pub streams: Arc<Streams>,
     pub outlet: Arc<Recorder>,
@@ -415,7 +413,7 @@ impl Bench {
         Self::open(folder, options, ManualClock::new(), segment_bytes, None).await
     }
 
-    /// On a simulated disk, which takes no time, with a log that may be another one in front of it.
+    /// Starts on a simulated disk without latency. `log` may wrap the log store.
     pub async fn simulated(log: impl FnOnce(Arc<dyn LogStore>) -> Arc<dyn LogStore>) -> Self {
         Self::on_disk(Disk::new(1), ManualClock::new(), log).await
     }
@@ -439,7 +437,7 @@ impl Bench {
         }
     }
 
-    /// A node of a cluster, on a new folder.
+    /// Starts a cluster node in a new directory.
     pub async fn of_cluster(cluster: Cluster) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let segment_bytes = mainstem_storage::Options::default().segment_bytes;
@@ -447,7 +445,7 @@ impl Bench {
         Self::open(folder, options, ManualClock::new(), segment_bytes, Some(cluster)).await
     }
 
-    /// Stops a node of a cluster, and gives its folder back.
+    /// Stops a cluster node, and returns its data directory.
     pub async fn leave(self) -> tempfile::TempDir {
         self.streams.shutdown().await;
         let Self {
@@ -464,7 +462,7 @@ impl Bench {
         folder
     }
 
-    /// Starts a node of a cluster on its folder.
+    /// Restarts a cluster node in its data directory.
     pub async fn come_back(folder: tempfile::TempDir, cluster: Cluster) -> Self {
         let segment_bytes = mainstem_storage::Options::default().segment_bytes;
         let options = options_of(&cluster);
@@ -494,12 +492,12 @@ impl Bench {
         }
     }
 
-    /// Stops the service, and starts it again on the same folder.
+    /// Restarts the service in the same directory.
     pub async fn restart(self) -> Self {
         self.restart_after(async |_| ()).await
     }
 
-    /// The same, with a change of the folder in between.
+    /// Restarts the service, running `change` on its directory in between.
     pub async fn restart_after(self, change: impl AsyncFnOnce(&Path)) -> Self {
         self.streams.shutdown().await;
         let Self {
@@ -517,13 +515,13 @@ impl Bench {
             Store::Simulated(disk) => return Self::on_disk(disk, clock, |log| log).await,
             store => store.close(),
         }
-        // When it can be opened, whoever had it is gone.
+        // Opening succeeds only once the old service has released the store.
         drop(open_store(&folder, segment_bytes).await);
         change(folder.path()).await;
         Self::open(folder, options, clock, segment_bytes, None).await
     }
 
-    /// Stops the service, while its folder is still there.
+    /// Stops the service before its directory is deleted.
     pub async fn stop(self) {
         self.streams.shutdown().await;
         self.store.close();
@@ -536,10 +534,10 @@ impl Bench {
         }
     }
 
-    /// Starts on a copy of the folder as it is now: what a crash at this moment would leave.
+    /// Simulates a crash by starting on a copy of the live directory.
     pub async fn crash(self) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        // No newer than the log: what is written while it is copied would else count as lost.
+        // Read the watermark first: if it were newer than the copied log, entries would count as lost.
         let watermark = std::fs::read(self.folder.path().join("watermark")).unwrap();
         copy_folder(self.folder.path(), folder.path());
         std::fs::write(folder.path().join("watermark"), watermark).unwrap();
@@ -594,7 +592,7 @@ impl Bench {
             .await
     }
 
-    /// Publishes, and waits for what comes of it.
+    /// Publishes a message and waits for its outcome.
     pub async fn publish(&self, stream: &str, subject: &str, payload: &str) -> Result<Stored, Error> {
         self.publish_if(stream, subject, payload, Conditions::default())
             .await
@@ -611,12 +609,12 @@ impl Bench {
         self.outlet.outcome(number).await
     }
 
-    /// Publishes and does not wait.
+    /// Publishes without waiting, and returns the ticket number.
     pub fn send(&self, stream: &str, subject: &str, payload: &str, conditions: Conditions<'_>) -> u64 {
         self.send_of(FrontId::NATS, stream, subject, payload, conditions)
     }
 
-    /// The same as another front.
+    /// Like [`send`](Self::send), from the given frontend.
     pub fn send_of(
         &self,
         front: FrontId,
@@ -635,7 +633,7 @@ impl Bench {
         self.send_record(front, stream, record, conditions)
     }
 
-    /// Stores words as one record, and waits for that. Returns the sequence of the last one.
+    /// Stores words as one batch record, and returns the sequence of the last.
     pub async fn publish_whole(&self, stream: &str, subject: &str, words: &str) -> u64 {
         let record = Record::Batch(Batch {
             origin: Origin::KAFKA,
@@ -699,7 +697,7 @@ impl Bench {
         self.ack_with(stream, consumer, got, kind, None);
     }
 
-    /// Acknowledges, and waits until that is committed.
+    /// Acknowledges a message, and waits for the commit.
     pub async fn ack_sync(&self, stream: &str, consumer: &str, got: &Got) {
         let reply = format!("ack.{}", got.seq);
         self.ack_with(stream, consumer, got, AckKind::Ack, Some(&reply));
@@ -729,7 +727,7 @@ impl Bench {
         self.streams.consumer_info(ACCOUNT, stream, name).await.unwrap()
     }
 
-    /// Waits until something holds.
+    /// Polls until a condition holds.
     pub async fn until<F: Future<Output = bool>>(&self, what: &str, mut holds: impl FnMut() -> F) {
         let waiting = async {
             while !holds().await {
@@ -774,7 +772,7 @@ fn copy_folder(from: &std::path::Path, to: &std::path::Path) {
     }
 }
 
-/// Tasks of the service before may still hold the store for a moment.
+/// Opens the store, retrying while the tasks of a stopped service still hold its lock.
 async fn open_store(folder: &tempfile::TempDir, segment_bytes: u64) -> Storage {
     let opening = async {
         loop {

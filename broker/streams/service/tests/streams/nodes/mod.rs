@@ -13,10 +13,10 @@ use tokio::sync::watch;
 
 use crate::common::{ACCOUNT, Bench};
 
-/// How long a test waits for what has to happen.
+/// Timeout for anything that a test expects to happen.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// A node, and how to end it.
+/// A running node, with its transport and listener task.
 pub struct Node {
     pub bench: Bench,
     transport: Arc<Transport>,
@@ -24,14 +24,14 @@ pub struct Node {
     listening: tokio::task::JoinHandle<()>,
 }
 
-/// Each on an address of its own, so that nobody else is given its port while it is away.
+/// Binds a loopback address that is unique to the node, so that its port is not reassigned while it is stopped.
 fn free_listener() -> TcpListener {
     static NEXT: AtomicU32 = AtomicU32::new(0x7f01_0001);
     let own = Ipv4Addr::from(NEXT.fetch_add(1, Ordering::Relaxed));
     TcpListener::bind((own, 0)).unwrap()
 }
 
-/// Where the nodes of a test are, by their numbers.
+/// The addresses of a test cluster's nodes, by node ID.
 pub struct Plan {
     addresses: BTreeMap<u64, String>,
     first: u64,
@@ -122,7 +122,7 @@ impl Node {
     }
 }
 
-/// Nodes that have just started, and may not know each other.
+/// Starts `count` nodes, without waiting for them to form a cluster.
 pub async fn started(count: u64) -> (Plan, Vec<Node>) {
     let (plan, listeners) = Plan::listeners(count);
     let mut nodes = Vec::new();
@@ -146,9 +146,10 @@ pub async fn three() -> (Plan, Vec<Node>) {
     (plan, nodes)
 }
 
-/// All groups that three nodes share are there, and are not handed over any more: whoever leads goes on to, while all are well.
+/// Whether all groups shared by three nodes exist and have their preferred leaders, so that leadership stays put while all are
+/// healthy.
 fn is_settled(groups: &[GroupInfo]) -> bool {
-    /// Three that are synced, one in memory and one that is written later.
+    /// Three fsynced groups, one memory group and one async group.
     const SHARED: usize = 5;
     let shared = groups
         .iter()
@@ -168,7 +169,7 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// Creates a stream as soon as there are groups for it.
+/// Creates a stream, retrying until a suitable group exists.
 pub async fn create(node: &Node, name: &str, replicas: i32) {
     until("the stream is there", async || {
         let created = node
@@ -199,7 +200,7 @@ pub async fn known(nodes: &[Node], name: &str) {
     }
 }
 
-/// The node that leads the stream's group.
+/// Waits for the stream to have a leader, and returns it.
 pub async fn leader<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
     let leads = |node: &&Node| node.streams().place(ACCOUNT, stream) == Some(mainstem_streams::Place::Here);
     until("somebody leads", async || nodes.iter().any(|node| leads(&node))).await;

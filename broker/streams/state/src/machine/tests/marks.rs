@@ -8,7 +8,7 @@ use crate::error::{Error, StoreRefusal};
 
 const STREAM: StreamId = StreamId(0);
 
-/// Two streams with room for two small messages each.
+/// Creates two streams that each fit two small messages.
 fn bench() -> Bench {
     let mut bench = Bench::new();
     for stream in [STREAM, StreamId(1)] {

@@ -1,4 +1,4 @@
-//! The machine against a naive model of it.
+//! Tests the state machine against a naive model.
 
 mod marks;
 mod model;
@@ -31,7 +31,7 @@ const GROUP: GroupId = GroupId(7);
 const SUBJECTS: [&str; 6] = ["a.x", "a.y", "a.z", "b.x", "b", "c.d.e"];
 const FILTERS: [&str; 7] = ["", "a.*", "a.x", "*.x", "b", "c.>", "none"];
 
-/// One step: what to do, and numbers to choose the rest by.
+/// A random test step: the kind of operation, and three numbers that select its parameters.
 type Step = (u8, u16, u16, u8);
 
 struct Bench {
@@ -40,7 +40,7 @@ struct Bench {
     machine: Arc<GroupMachine>,
     model: Model,
     index: u64,
-    /// Entries up to here are in the rows.
+    /// Index of the last checkpointed entry.
     applied: u64,
     entries: BTreeMap<u64, Bytes>,
     now_ns: u64,
@@ -65,7 +65,7 @@ fn filters(number: u16) -> Filters {
     }
 }
 
-/// Streams of all kinds of limits, by number.
+/// Builds a stream configuration whose limits are selected by the bits of `number`.
 fn config(number: u16, id: StreamId) -> StreamConfig {
     let on = |bit: u16| number & (1 << bit) != 0;
     let limit = |bit: u16, value: i64| if on(bit) { value } else { -1 };
@@ -117,7 +117,7 @@ impl Bench {
         outcomes(&self.machine, self.index, &data)
     }
 
-    /// Several publishes in one entry.
+    /// Applies several publishes in one entry.
     fn publish(&mut self, (_, a, b, c): Step, steps: &[Step]) {
         self.now_ns += u64::from(c % 8);
         let mut entry = EntryBuilder::new(self.now_ns);
@@ -340,7 +340,7 @@ impl Bench {
         assert!(self.machine.dirty_bytes() < 64);
     }
 
-    /// As after a crash: what was not written is applied again.
+    /// Simulates a crash: reopens the state machine and replays the entries after the last checkpoint.
     fn reopen(&mut self) {
         self.machine = open(&self.log, &self.state);
         for (index, data) in self.entries.range(self.applied + 1..) {
@@ -348,7 +348,7 @@ impl Bench {
         }
     }
 
-    /// Drops from the log what nothing needs.
+    /// Checkpoints, and strips unneeded records from the log.
     fn clean(&mut self) {
         self.checkpoint();
         let kept = self.entries.split_off(&(self.applied + 1));
@@ -472,7 +472,7 @@ impl Bench {
         );
     }
 
-    /// Looks at the state; for some numbers as those who do not wait for the disk, again and again until nothing is missed.
+    /// Runs a query. For some values of `number`, uses cache-only reads with injected misses, and retries until it succeeds.
     fn look<R>(&self, number: u16, mut look: impl FnMut(&mut View) -> Result<R, StorageError>) -> R {
         if !number.is_multiple_of(8) {
             return self.machine.with(look).unwrap();
@@ -613,11 +613,11 @@ fn a_deleted_stream_leaves_no_rows() {
     assert!(bench.state.len() > 10);
     bench.command(&Command::DeleteStream { stream });
     bench.checkpoint();
-    // The time of the last entry.
+    // Only the row with the last entry's timestamp remains.
     assert_eq!(bench.state.len(), 1);
 }
 
-/// An entry with a message for each of so many subjects.
+/// Builds an entry with one message on each of `subjects` subjects.
 fn one_each(stream: StreamId, subjects: usize) -> EntryBuilder {
     let mut entry = EntryBuilder::new(1);
     for number in 0..subjects {
@@ -659,7 +659,7 @@ fn a_step_of_a_purge_removes_the_same_whatever_is_in_ram() {
     let stream = StreamId(0);
     let mut bench = with_stream(stream);
     bench.apply(one_each(stream, 60));
-    // Another replica, which has all subjects in RAM; this one has none.
+    // This replica has all subjects cached; after the reopen, the harness's own has none.
     let other = open(&bench.log, &Arc::new(State::default()));
     for (index, data) in &bench.entries {
         outcomes(&other, *index, data);

@@ -1,4 +1,4 @@
-//! The same state, kept naively: every message in a map.
+//! A naive model of the state machine, with every message in a map.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +12,11 @@ pub(super) struct Stored {
     pub(super) subject: String,
     pub(super) payload: Vec<u8>,
     pub(super) at_ns: u64,
-    /// What is accounted for it.
+    /// Accounted size in bytes.
     size: u64,
 }
 
-/// What a publish asks for.
+/// A publish's message and conditions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Wish {
     pub(super) subject: String,
@@ -25,7 +25,7 @@ pub(super) struct Wish {
     pub(super) expected_last: Option<u64>,
     pub(super) expected_subject: Option<u64>,
     pub(super) rollup: Rollup,
-    /// Messages of a record that covers several; 0: a record of one.
+    /// Number of messages in a batch record; 0 for a plain message.
     pub(super) batch: u32,
 }
 
@@ -317,7 +317,7 @@ impl Model {
         }
     }
 
-    /// Applies what needs no look at the outcome.
+    /// Applies a command and returns the number of removed messages; `None` if it is refused or not modeled.
     pub(super) fn apply(&mut self, command: &Command) -> Option<u64> {
         match command {
             Command::CreateStream { stream, config, .. } => {

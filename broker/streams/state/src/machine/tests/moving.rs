@@ -1,4 +1,4 @@
-//! A stream that moves from one machine to another one, while it is at work, with crashes of either: what arrives is what left.
+//! Moves a stream between two state machines under load, with crashes on either side, and checks that the copy matches.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use crate::machine::{Commands, IdMark, Leaving, Passage, View};
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
 
-/// Few bytes, so that there are many pieces.
+/// Small, so that a move takes many pieces.
 const ROOM: usize = 40;
 
 struct Move {
     source: Bench,
     target: Bench,
     leaving: Leaving,
-    /// Steps that happen meanwhile.
+    /// Random steps to interleave with the move.
     steps: std::vec::IntoIter<Step>,
 }
 
@@ -28,12 +28,12 @@ impl Move {
         self.leaving.stream
     }
 
-    /// The source will crash.
+    /// Whether the remaining steps crash the source.
     fn crashes(&self) -> bool {
         self.steps.as_slice().iter().any(|step| step.0 == 30)
     }
 
-    /// Something happens to the source, or one of the two crashes.
+    /// Runs the next random step: an operation on the source, or a checkpoint or crash.
     fn meanwhile(&mut self) {
         let Some(step) = self.steps.next() else { return };
         match step.0 {
@@ -41,13 +41,13 @@ impl Move {
             30 => self.source.reopen(),
             31 => self.target.checkpoint(),
             32 => self.target.reopen(),
-            // Streams stay what they are.
+            // Skip stream creation, deletion and updates.
             0..=2 => {}
             _ => self.source.step(step),
         }
     }
 
-    /// Gives the target all of these; each is given twice.
+    /// Applies the commands to the target twice, to check idempotence.
     fn give(&mut self, commands: &Commands) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         for _ in 0..2 {
@@ -76,7 +76,7 @@ impl Move {
         }
     }
 
-    /// Copies what there is, `rest`: until nothing is left.
+    /// Copies all messages from `from` on. Unless `is_final`, interleaves random steps.
     fn copy(&mut self, mut from: u64, rest: bool) {
         loop {
             let (commands, next) = self.leaving.messages(&self.source.machine, from, ROOM).unwrap();
@@ -114,7 +114,7 @@ impl Move {
         }
     }
 
-    /// Says what was removed since so many removals. Returns how many there are now.
+    /// Copies the deletions made after the interior deletion count `since`. Returns the current count.
     fn copy_gone(&mut self, since: Option<u64>) -> Option<u64> {
         let (leaving, stream) = (self.leaving, self.stream());
         for command in self
@@ -132,7 +132,7 @@ impl Move {
     fn freeze(&mut self) {
         let freeze = self.leaving.step(command::Step::Freeze);
         assert_eq!(tell(&mut self.source, &freeze), DONE);
-        // From here on it takes nothing.
+        // Both copies now refuse changes.
         let purge = Command::Purge {
             stream: self.stream(),
             filter: "".into(),
@@ -191,7 +191,7 @@ impl Move {
                 .streams
                 .insert(self.leaving.stream, gone.unwrap());
             self.target.now_ns = self.target.now_ns.max(self.source.now_ns);
-            // The names give no number twice.
+            // Consumer IDs are never reused.
             self.target.next_consumer = self.target.next_consumer.max(self.source.next_consumer);
         }
     }
@@ -209,7 +209,7 @@ pub(super) fn tell(bench: &mut Bench, command: &Command) -> Outcome {
     }
 }
 
-/// Moves a stream to a new machine, which is not told what was removed before the move began.
+/// Moves a stream to a new state machine, without sending the interior deletions made before the move.
 pub(super) fn move_over(source: Bench, stream: StreamId, number: u64) -> Bench {
     let removals = source
         .machine
@@ -252,7 +252,7 @@ fn bench_with(steps: &[Step]) -> Bench {
     bench
 }
 
-/// `moved`: how each of several moves ends.
+/// Runs one move per element of `moved`, which says whether it commits or aborts.
 fn run(before: &[Step], meanwhile: Vec<Step>, after: &[Step], moved: &[bool]) {
     let target = Bench {
         now_ns: 1000,
@@ -276,7 +276,7 @@ fn run(before: &[Step], meanwhile: Vec<Step>, after: &[Step], moved: &[bool]) {
             .machine
             .with(|view| view.id_mark(going.leaving.stream));
         going.copy_ids(IdMark::default());
-        // A source that crashes meanwhile does not remember.
+        // A source that crashes loses its list of recent deletions.
         let removals = going.copy_gone(None).filter(|_| !going.crashes());
         going.meanwhile();
         let from = going.arrive();

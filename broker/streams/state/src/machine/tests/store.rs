@@ -1,4 +1,4 @@
-//! A log and a state in RAM.
+//! In-memory log and state stores for tests.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,10 +13,10 @@ use mainstem_storage::{
 };
 use parking_lot::Mutex;
 
-/// What Raft writes behind the data of an entry: node, term, kind (1: proposed), version.
+/// Trailer that Raft appends to an entry's data: node, term, kind (1: proposed), version.
 const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 
-/// What of the reads of those who do not wait for the disk is missed.
+/// Injects cache misses into cache-only reads.
 #[derive(Default)]
 pub(super) struct Misses {
     reads: AtomicU32,
@@ -24,13 +24,13 @@ pub(super) struct Misses {
 }
 
 impl Misses {
-    /// So many of the next reads are missed, now and then one.
+    /// Allows up to `count` of the following reads to miss, at pseudo-random intervals.
     pub(super) fn allow(&self, count: u32) {
         self.left.store(count, Ordering::Relaxed);
     }
 
     fn read(&self) -> Result<(), StorageError> {
-        // Numbers that repeat late, and are the same in each run.
+        // A deterministic pseudo-random sequence with a long period.
         let read = self
             .reads
             .fetch_add(1, Ordering::Relaxed)
@@ -196,7 +196,7 @@ impl StateStore for State {
 struct Snapshot<'a> {
     rows: Vec<(Vec<u8>, Vec<u8>)>,
     at: usize,
-    /// For whoever does not wait for the disk.
+    /// Set for cache-only iterators.
     misses: Option<&'a Misses>,
 }
 

@@ -89,7 +89,7 @@ fn records_are_stored_once_and_in_their_turn() {
         (2, (0, 1), Outcome::Stored { seq: 5 }),
         (1, (3, 1), refused(WriterRefusal::Fenced)),
     ] {
-        // Far beyond the window of message ids.
+        // Advance far beyond the duplicate window.
         bench.now_ns += 3_600_000_000_000;
         assert_eq!(
             bench.store(&write(Writer { epoch, ..WRITER }, numbers, false)),
@@ -117,7 +117,7 @@ fn silent_writers_go_when_others_come() {
     assert_eq!(left.iter().map(|one| one.writer.id).collect::<Vec<_>>(), [1, 8]);
 }
 
-/// A writer of the model.
+/// The model's state of a writer.
 #[derive(Default)]
 struct Author {
     ended: u64,
@@ -129,7 +129,7 @@ proptest! {
     #[test]
     fn transactions_are_seen_whole_or_not_at_all(steps in prop::collection::vec((0..14_u8, 0..3_usize, 1..6_u32), 0..90)) {
         let (mut bench, mut authors) = (Bench::with_streams(1), <[Author; 3]>::default());
-        // When each message was made.
+        // `there` maps each live sequence to its producer timestamp.
         let (mut there, mut start, mut last) = (BTreeMap::new(), 1, 0);
         for (moves, (what, who, count)) in (1..).zip(steps) {
             let (author, writer) = (&mut authors[who], Writer { id: who as u64, epoch: 0 });
@@ -154,7 +154,7 @@ proptest! {
                     (last, author.ended, author.open) = (last + 1, author.ended + 1, None);
                     prop_assert_eq!(bench.mark(writer, author.ended, kind), DONE);
                 }
-                // Markers that come late.
+                // Late markers.
                 (7, _) => {
                     prop_assert_eq!(bench.mark(writer, author.ended, MarkerKind::Begin), refused(WriterRefusal::Fenced));
                     prop_assert_eq!(bench.mark(writer, author.ended, MarkerKind::Abort), DONE);

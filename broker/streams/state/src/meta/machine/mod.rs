@@ -1,4 +1,4 @@
-//! The machine of the meta group: its rows and its apply.
+//! The metadata group's state machine.
 
 pub(super) mod restore;
 
@@ -18,7 +18,8 @@ use super::rows;
 use crate::command::StreamId;
 use crate::error::Error;
 
-/// Names of streams and where they are, nodes and groups. All of it is in RAM; the rows are for restarts.
+/// Holds the records of all streams, nodes and groups. All of it is in memory; rows are read only at startup and after a
+/// snapshot.
 pub struct MetaMachine {
     group: GroupId,
     store: Arc<dyn StateStore>,
@@ -32,11 +33,11 @@ struct State {
     members: Members,
     next_id: u64,
     dirty: Dirty,
-    /// Streams that changed since somebody last took them.
+    /// Streams that changed since the last `take_changed`.
     changed: BTreeSet<StreamId>,
 }
 
-/// Whose rows changed since the last checkpoint.
+/// The records that changed since the last checkpoint.
 #[derive(Default)]
 struct Dirty {
     streams: BTreeSet<u64>,
@@ -56,33 +57,33 @@ impl MetaMachine {
         }))
     }
 
-    /// Looks at the names.
+    /// Runs `query` on the stream catalog.
     pub fn with<R>(&self, look: impl FnOnce(&Names) -> R) -> R {
         look(&self.lock().names)
     }
 
-    /// No stream has had this ID, or a higher one.
+    /// The next stream ID. No stream has had it or a higher one.
     pub fn next_id(&self) -> u64 {
         self.lock().next_id
     }
 
-    /// Looks at nodes and groups.
+    /// Runs `query` on the nodes and groups.
     pub fn with_members<R>(&self, look: impl FnOnce(&Members) -> R) -> R {
         look(&self.lock().members)
     }
 
-    /// Looks at all of it.
+    /// Runs `query` on a consistent view of the streams, nodes and groups.
     pub fn with_all<R>(&self, look: impl FnOnce(&Names, &Members) -> R) -> R {
         let state = self.lock();
         look(&state.names, &state.members)
     }
 
-    /// Streams whose names or configurations changed since the last call, and nodes or groups may have.
+    /// Takes the IDs of the streams whose records changed since the last call. Changes to nodes and groups are not listed.
     pub fn take_changed(&self) -> BTreeSet<StreamId> {
         std::mem::take(&mut self.lock().changed)
     }
 
-    /// Returns when something changed since the last return.
+    /// Waits until the metadata has changed since the last call returned.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -125,8 +126,8 @@ impl State {
         Ok(state)
     }
 
-    /// Takes another state over. Who follows the names looks at all that were there, at all that are there now, and at what it has
-    /// not looked at yet: that may be gone from both.
+    /// Replaces the state after a snapshot. Marks the streams of both states as changed, and keeps the changes not taken yet,
+    /// whose streams may be in neither.
     fn replace(&mut self, mut other: Self) {
         let all = self.names.all().chain(other.names.all());
         self.changed.extend(all.map(|placed| placed.id));
@@ -144,7 +145,7 @@ impl State {
                 config,
             } => {
                 if let Some(placed) = self.names.find(&account, &config.name) {
-                    // Two nodes may be asked for the same at once.
+                    // Two nodes may handle the same request concurrently.
                     return match *placed.config == config {
                         true => Ok(Changed::Stream(placed)),
                         false => Err(Error::StreamNameInUse),
@@ -206,7 +207,7 @@ impl State {
                 Ok(Changed::Members)
             }
             MetaCommand::AddGroup(group) => {
-                // Those of a node that was alone are below all others.
+                // The groups of a formerly standalone node have IDs below all others.
                 let is_new = self.members.group(group.id).is_none();
                 if group.id != self.members.next_group() && !(is_new && group.id < FIRST_GROUP) {
                     return Err(Error::NotAvailable);
@@ -487,7 +488,7 @@ mod tests {
         };
         let remove = |group| MetaCommand::RemoveGroup { group };
         assert!(state.apply(remove(used.id)).is_err());
-        // Nor does one go that a stream is about to come to.
+        // A group that is the target of a move cannot be removed either.
         let (id, to) = (placed.id, empty.id);
         let end = |number| MetaCommand::EndMove {
             id,

@@ -1,5 +1,5 @@
-//! Restores in the metadata group (format 5). A *staged* stream has an ID and a group, but no name that anybody can look up.
-//! One command then publishes all streams of a restore.
+//! Restores in the metadata group (format 5). A *staged* stream has an ID and a group, but cannot be looked up by name. One
+//! command then publishes all streams of a restore.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::meta::members::FIRST_GROUP;
 use crate::meta::{Changed, Invalid, MetaOutcome, Placed, rows};
 
-/// A backup or restore: the node that runs it, and a random number.
+/// Identifies a backup or restore by the node that runs it and a random number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId {
     pub node: u64,
@@ -28,7 +28,7 @@ pub struct Staged {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum RestoreCommand {
-    /// Starts a cluster restore and cancels all others. Its streams arrive as move `number`, which fences earlier attempts.
+    /// Starts a cluster restore and cancels all others. Its streams arrive with `move_id`, which fences earlier attempts.
     Begin {
         number: u64,
         next_id: u64,

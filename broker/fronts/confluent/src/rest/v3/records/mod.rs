@@ -20,9 +20,9 @@ use self::submit::{Pending, Receipt, submit};
 use crate::rest::error::{Code, Error, Result};
 use crate::rest::request::{Context, Lenient, List, parse};
 
-/// Records that are submitted together.
+/// Maximum number of records submitted together.
 const MAX_RECORDS: usize = 1000;
-/// Submissions of one stream that may await their commit.
+/// Maximum number of submissions per request stream that await their commit.
 const PIPELINE: usize = 4;
 
 /// Splits a request body into JSON objects.
@@ -32,12 +32,12 @@ struct Input {
     buffer: BytesMut,
     scanner: JsonScanner,
     charge: Charge,
-    /// Reported after the objects before it.
+    /// A parse error, reported after the objects that precede it.
     error: Option<Error>,
 }
 
 impl Input {
-    /// The complete objects that have arrived; none at the end of the body.
+    /// Returns the complete objects received so far; an empty list at the end of the body.
     async fn next(&mut self) -> Result<Vec<Bytes>> {
         let mut objects = Vec::new();
         loop {

@@ -1,4 +1,4 @@
-//! From v3's record objects to their receipts.
+//! Encodes and submits v3 record objects, and builds their receipts.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ struct Prepared {
 }
 
 pub(super) struct Pending {
-    /// Those without an error are in `producing`.
+    /// One entry per record. Each `Ok` entry awaits its outcome from `producing`.
     receipts: Vec<Result<Receipt>>,
     producing: Producing,
 }

@@ -1,4 +1,4 @@
-//! A member on its way to its target.
+//! A KIP-848 member, and its reconciliation towards its target assignment.
 
 mod stored;
 
@@ -15,19 +15,19 @@ use super::{
     AWAY, Beat, Caller, Circumstances, JOINS, PartitionCounts, Partitions, Refused, TopicId, refuse,
 };
 
-/// What a pattern may take when it is compiled, and topics that a member may name.
+/// Limits on the compiled size of a subscription pattern, and on the number of named topics.
 pub(crate) const MAX_PATTERN_BYTES: usize = 1 << 20;
 const MAX_TOPICS: usize = 10_000;
 /// Most patterns compile within this, and are accounted as such.
 const SMALL_PATTERN_BYTES: usize = 16 << 10;
-/// Between two looks at all topics for those that match a pattern.
+/// Minimum interval between matching a pattern against all topics.
 const MATCHING: Duration = Duration::from_secs(3);
 
-/// What a member wants to read.
+/// A member's subscribed topic names and pattern.
 #[derive(Clone, Default)]
 pub(crate) struct Subscription {
     pub(crate) names: Vec<String>,
-    /// As it was said, and so that it matches whole names.
+    /// The pattern as sent, and compiled to match whole names.
     pub(crate) pattern: Option<(String, Regex)>,
     pattern_bytes: usize,
 }
@@ -38,24 +38,24 @@ pub(super) struct Member {
     client: Caller,
     pub(super) assignor: Option<Assignor>,
     subscription: Subscription,
-    /// What that came to, and when.
+    /// The topics that the subscription resolved to, and when.
     pub(super) topics: PartitionCounts,
     resolved: Instant,
     pub(super) epoch: i32,
-    /// The one that it said last: the answers since may not have reached it.
+    /// The epoch in its last heartbeat. It may have missed the responses since then.
     said_epoch: i32,
-    /// From this epoch on it has lost no partition.
+    /// The member has lost no partition since this epoch.
     pub(super) whole_since: i32,
     pub(super) target: Partitions,
     assigned: Partitions,
-    /// What it has to give up, and until when.
+    /// Partitions that it must revoke, and the deadline.
     revoked: Option<(Partitions, Instant)>,
     rebalance: Duration,
     until: Instant,
 }
 
 impl Subscription {
-    /// What a heartbeat makes of it; `None`: the same.
+    /// Returns the subscription after a heartbeat, or `None` if the heartbeat does not set one.
     fn after(&self, beat: &Beat) -> Result<Option<Self>, Refused> {
         if beat.topics.is_none() && beat.pattern.is_none() {
             return Ok(None);
@@ -70,7 +70,7 @@ impl Subscription {
             Some("") => None,
             Some(text) => match compile(text).and_then(|_| compile(&format!("^(?:{text})$"))) {
                 Ok(whole) => Some((text.to_owned(), whole)),
-                // Its own words would repeat the pattern, however long that is.
+                // The regex error would repeat the whole pattern, which may be long.
                 Err(_) => {
                     return refuse(
                         ErrorCode::INVALID_REGULAR_EXPRESSION,
@@ -155,14 +155,15 @@ impl Member {
         text_bytes(texts) + self.subscription.pattern_bytes + entries * size_of::<(TopicId, i32)>()
     }
 
-    /// Takes the place of what it was before, which reads nothing any more. True: it wants something else.
+    /// Replaces this member's previous incarnation, and releases that one's partitions. Returns whether the topics or assignor
+    /// differ.
     pub(super) fn succeed(&mut self, before: Self, held: &mut Partitions) -> bool {
         before.release_all(held);
         self.target = before.target;
         (&self.topics, self.assignor) != (&before.topics, before.assignor)
     }
 
-    /// Takes in what a heartbeat says. True: it wants something else.
+    /// Applies a heartbeat. Returns whether the member's topics or assignor changed.
     pub(super) fn hear(&mut self, beat: &Beat, at: &Circumstances<'_>) -> Result<bool, Refused> {
         if !(self.said_epoch..=self.epoch).contains(&beat.epoch) {
             return refuse(
@@ -197,7 +198,7 @@ impl Member {
         Ok(is_other)
     }
 
-    /// Takes the next step to its target. Returns what it has then, if it may not know.
+    /// Advances the member towards its target. Returns its assignment, unless the member is known to have it already.
     pub(super) fn advance(
         &mut self,
         beat: &Beat,
@@ -216,7 +217,7 @@ impl Member {
             if given_up.is_some() || self.epoch == JOINS {
                 self.whole_since = epoch;
             }
-            // Who has more to give up stays one behind: the epoch in which it has lost that is still to come.
+            // A member with more to revoke stays one epoch behind, since it will only have lost those partitions in the next.
             self.epoch = epoch - i32::from(!surplus.is_empty());
             self.whole_since = self.whole_since.min(self.epoch);
         }
@@ -227,7 +228,7 @@ impl Member {
             self.assigned = &self.assigned - &surplus;
             self.revoked = Some((surplus, now + self.rebalance));
         }
-        // After an error a member says everything again.
+        // After an error, a member resends all fields.
         let is_unsure = beat.epoch != self.epoch || (owned.is_some() && beat.rebalance_timeout_ms >= 0);
         let is_news =
             is_unsure || self.assigned.len() != had || owned.is_some_and(|owned| owned != self.assigned);
@@ -238,7 +239,7 @@ impl Member {
         })
     }
 
-    /// It reads nothing until it is back, and keeps its target.
+    /// Releases a restarting static member's partitions, but keeps its target.
     pub(super) fn step_out(&mut self, held: &mut Partitions) {
         self.release_all(held);
         (self.epoch, self.assigned, self.revoked) = (AWAY, Partitions::new(), None);

@@ -1,4 +1,4 @@
-//! A KIP-848 member as it is stored.
+//! Stored form of a KIP-848 member.
 
 use std::time::{Duration, Instant};
 
@@ -87,7 +87,7 @@ impl Member {
             topics: topics.collect::<Option<_>>()?,
             resolved: now,
             epoch: stored.epoch,
-            // It may have missed any number of responses.
+            // The member may have missed any number of responses.
             said_epoch: JOINS,
             whole_since: stored.whole_since,
             target: decode(stored.target)?,
